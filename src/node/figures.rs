@@ -5,6 +5,7 @@ mod cards;
 mod cluster;
 mod cores;
 mod feed;
+mod namespaces;
 mod partitions;
 mod ports;
 mod sinks;
@@ -30,9 +31,10 @@ use ringkv_peers::view::DatabasesView;
 use ringkv_runtime::health::{self, Ailment, Cause};
 use ringkv_runtime::plan::Plan;
 use ringkv_runtime::refusals::{REASONS, Reason, Row};
+use ringkv_runtime::usage::Usage;
 use ringkv_runtime::vitals::Load;
 use ringkv_tls::node::date;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -87,6 +89,8 @@ struct Sample {
     used: f64,
     /// By reason.
     refused: [f64; REASONS.len()],
+    /// By the label of the namespace. Older samples have none.
+    usage: BTreeMap<String, Usage>,
 }
 
 impl Sample {
@@ -125,6 +129,9 @@ impl History {
         let sample = Sample { at: now, ..measure() };
         let load = samples.back().map(|before| sample.load_since(before));
         samples.push_back(sample);
+        if let Some(old) = samples.iter_mut().nth_back(namespaces::SAMPLES_WITH_USAGE) {
+            old.usage.clear();
+        }
         if samples.len() > SAMPLES + 1 {
             samples.pop_front();
         }
@@ -155,6 +162,7 @@ fn sample(report: &Report, vnodes: u32, longest: Duration) -> Sample {
         keys: 0.0,
         used: report.total("disk_used_bytes"),
         refused: refused(report),
+        usage: BTreeMap::new(),
     }
 }
 
@@ -240,7 +248,7 @@ impl Figures {
         let load = self.history.turn(now, || {
             let report = self.report(now);
             let keys = self.keys(&report, &self.databases(&report));
-            Sample { keys, ..sample(&report, registry.vnodes(), registry.take_longest()) }
+            Sample { keys, usage: registry.usage(), ..sample(&report, registry.vnodes(), registry.take_longest()) }
         });
         if let Some(load) = load {
             registry.health.publish_load(load);
@@ -282,7 +290,7 @@ impl Figures {
         self.plan.cluster.as_ref().map_or(0, |cluster| cluster.node)
     }
 
-    fn all_vitals(&self, now: Mono) -> std::collections::BTreeMap<u64, ringkv_runtime::vitals::Vitals> {
+    fn all_vitals(&self, now: Mono) -> BTreeMap<u64, ringkv_runtime::vitals::Vitals> {
         health::all_vitals(&self.plan, now, host::wall_ms())
     }
 
@@ -453,7 +461,7 @@ impl Figures {
                 cores::table(&self.history.all(), &report, self.plan.cluster.is_none()),
                 tables::databases(&databases),
                 cores::spread(&report),
-                tables::namespaces(&report, self.plan.cluster.is_some()),
+                namespaces::table(&report, (now, &self.plan.registry.usage()), &self.history.all(), self.plan.cluster.is_some()),
                 ports::table(self),
             ],
         }

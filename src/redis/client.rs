@@ -24,7 +24,6 @@ use ringkv_runtime::conn::{Conn, Piece, SharedBytes, move_behind};
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::pressure::Cut;
-use ringkv_runtime::stats::REDIS;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -266,8 +265,8 @@ pub(crate) struct Client {
     pub woken: Signal,
     /// When the running commands arrived.
     pub asked: Cell<Mono>,
-    /// Answers that wait for their receipts, each with the time at which its requests arrived.
-    held: RefCell<VecDeque<(Receipt, Mono, Piece)>>,
+    /// Answers that wait for their receipts, each with the time at which its requests arrived. Push messages have none.
+    held: RefCell<VecDeque<(Receipt, Option<Mono>, Piece)>>,
     /// A command is running. Push messages wait in `pushed` and follow its answer.
     is_answering: Cell<bool>,
     pushed: RefCell<Vec<u8>>,
@@ -370,6 +369,15 @@ impl Client {
 
     /// Sends answers after all earlier ones, once the receipt is fulfilled. A client above its output limit is disconnected.
     pub(crate) fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
+        self.send(receipt, answers, Some(self.asked.get()));
+    }
+
+    /// `give` for push messages. No request has asked for them, so they have no latency.
+    pub(crate) fn give_pushed(self: &Rc<Client>, receipt: Receipt, messages: &mut Vec<u8>) {
+        self.send(receipt, messages, None);
+    }
+
+    fn send(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>, asked: Option<Mono>) {
         if let Some(job) = &self.job {
             return job.give(receipt, answers);
         }
@@ -385,12 +393,12 @@ impl Client {
         clients.shared.figures.add(Count::BytesOut, answers.len() as u64);
         if self.held.borrow().is_empty() && receipt.is_fulfilled(&common.engine) {
             self.conn.append(answers);
-            common.stats.took(REDIS, common.io.now().since(self.asked.get()));
+            asked.iter().for_each(|asked| self.conn.usage.took(common, *asked));
             common.mark_dirty(&self.conn);
         } else {
             let mut own = Vec::new();
             move_behind(&mut own, answers);
-            self.hold(receipt, Piece::Own(own));
+            self.hold(receipt, asked, Piece::Own(own));
         }
         self.keep_within_limits();
     }
@@ -401,7 +409,7 @@ impl Client {
             return;
         }
         if self.job.is_some() || self.translator.borrow().is_some() {
-            return self.give(receipt, &mut bytes.to_vec());
+            return self.give_pushed(receipt, &mut bytes.to_vec());
         }
         let common = &self.clients.common;
         self.clients.shared.figures.add(Count::BytesOut, bytes.len() as u64);
@@ -409,13 +417,13 @@ impl Client {
             self.conn.append_shared(bytes);
             common.mark_dirty(&self.conn);
         } else {
-            self.hold(receipt, Piece::Shared(bytes.clone()));
+            self.hold(receipt, None, Piece::Shared(bytes.clone()));
         }
         self.keep_within_limits();
     }
 
     #[inline]
-    fn hold(self: &Rc<Client>, receipt: Receipt, piece: Piece) {
+    fn hold(self: &Rc<Client>, receipt: Receipt, asked: Option<Mono>, piece: Piece) {
         let mut held = self.held.borrow_mut();
         if held.is_empty() {
             self.clients.waiting.borrow_mut().push(self.clone());
@@ -423,7 +431,7 @@ impl Client {
         self.conn.begin_request();
         self.conn.held_bytes.update(|bytes| bytes + piece.bytes().len());
         self.conn.held_shared_bytes.update(|bytes| bytes + piece.shared_bytes());
-        held.push_back((receipt, self.asked.get(), piece));
+        held.push_back((receipt, asked, piece));
     }
 
     #[inline]
@@ -444,7 +452,7 @@ impl Client {
                 _ if self.conn.closed.get() => {}
                 Piece::Own(mut answers) => {
                     self.conn.append(&mut answers);
-                    common.stats.took(REDIS, common.io.now().since(asked));
+                    asked.iter().for_each(|asked| self.conn.usage.took(common, *asked));
                 }
                 Piece::Shared(bytes) => self.conn.append_shared(&bytes),
             }
@@ -470,7 +478,7 @@ impl Client {
     /// Sends a push message. It never lands in the middle of an answer.
     pub(crate) fn push(self: &Rc<Client>, receipt: Receipt, words: &mut Vec<u8>) {
         if !self.is_answering.get() || self.conn.closed.get() && self.job.is_none() {
-            return self.give(receipt, words);
+            return self.give_pushed(receipt, words);
         }
         self.pushed_after.set(self.pushed_after.get().and(receipt));
         self.conn.held_bytes.set(self.conn.held_bytes.get() + words.len());

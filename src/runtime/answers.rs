@@ -11,8 +11,10 @@ use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::within;
+use ringkv_wire::call::{Item, body};
 use ringkv_wire::command::{Durability, ErrorCode, ErrorReply, Reply};
-use ringkv_wire::native::encode_reply;
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{decode_reply, encode_reply, kind};
 use ringkv_wire::peer::{Head, Message, Refusal, encode};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -102,7 +104,7 @@ impl Common {
     pub fn answer(&self, ticket: &Ticket, reply: &Reply<'_>) {
         if let Origin::Connection(conn) = &ticket.origin {
             encode_reply(&mut conn.out.borrow_mut(), ticket.id, reply);
-            self.finish(conn, ticket.id);
+            self.finish(conn, ticket.id, is_error(reply));
         } else if let (Origin::Peer(_) | Origin::Local(_), Reply::Error(error)) = (&ticket.origin, reply) {
             self.refuse_as(ticket, error.code);
         } else if let Origin::Core { core, ticket: forward, .. } = ticket.origin {
@@ -120,7 +122,7 @@ impl Common {
             Origin::Connection(conn) | Origin::Peer(conn) => {
                 conn.out.borrow_mut().extend_from_slice(frame.as_ref());
                 if last {
-                    self.finish(conn, ticket.id);
+                    self.finish(conn, ticket.id, is_error_frame(frame.as_ref()));
                 } else {
                     self.mark_dirty(conn);
                 }
@@ -135,12 +137,9 @@ impl Common {
         }
     }
 
-    fn finish(&self, conn: &Rc<Conn>, id: u64) {
+    fn finish(&self, conn: &Rc<Conn>, id: u64, is_error: bool) {
         conn.end_request();
-        if let Some(timed) = conn.timed.get().filter(|timed| timed.id == id) {
-            self.stats.took(timed.kind, self.io.now().since(timed.since));
-            conn.timed.set(None);
-        }
+        conn.usage.end(&self.stats, id, is_error, self.io.now());
         self.mark_dirty(conn);
     }
 
@@ -266,6 +265,31 @@ impl Common {
     }
 }
 
+/// Whether a request has failed, or the Redis command that it calls.
+#[inline]
+fn is_error(reply: &Reply<'_>) -> bool {
+    match reply {
+        Reply::Called(items) => matches!(items[..], [Item::Error(_)]),
+        reply => matches!(reply, Reply::Error(_)),
+    }
+}
+
+/// The same for an encoded answer.
+#[inline]
+fn is_error_frame(frames: &[u8]) -> bool {
+    /// The body of an answer with one item ends with that item and the root. The item begins with its type.
+    const FROM_END_BYTES: usize = size_of::<body::ArchivedItem>() + size_of::<body::ArchivedCalled>();
+    const ERROR_TYPE: u8 = 5;
+    let Some((header, body)) = frames.split_first_chunk::<HEADER_BYTES>() else { return false };
+    match u16::from_le_bytes([header[4], header[5]]) {
+        kind::CALLED => {
+            body.len().checked_sub(FROM_END_BYTES).is_some_and(|at| body[at] == ERROR_TYPE)
+                && decode_reply(kind::CALLED, body).is_ok_and(|reply| is_error(&reply))
+        }
+        other => other == kind::ERROR,
+    }
+}
+
 /// The error code that clients get for an error of the engine.
 pub fn code_of(error: &EngineError) -> ErrorCode {
     match error {
@@ -275,5 +299,22 @@ pub fn code_of(error: &EngineError) -> ErrorCode {
         EngineError::TooLarge => ErrorCode::TooLarge,
         EngineError::Superseded => ErrorCode::BadRequest,
         EngineError::Io(_) | EngineError::Corrupt { .. } | EngineError::Lost(_) | EngineError::Unsupported { .. } => ErrorCode::Failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_recognized_before_and_after_encoding() {
+        let called = |items: &[Item<'static>]| Reply::Called(items.to_vec().into());
+        let failures = [Reply::Error(ErrorReply::new(ErrorCode::Failed, "no")), called(&[Item::Error("ERR no")])];
+        let others = [Reply::Absent, called(&[]), called(&[Item::Bytes(&[5; 99])]), called(&[Item::Array(1), Item::Error("ERR no")])];
+        for (reply, is_failure) in failures.iter().zip([true; 2]).chain(others.iter().zip([false; 4])) {
+            let mut frame = Vec::new();
+            encode_reply(&mut frame, 7, reply);
+            assert_eq!((is_error(reply), is_error_frame(&frame)), (is_failure, is_failure), "{reply:?}");
+        }
     }
 }

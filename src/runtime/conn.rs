@@ -5,7 +5,7 @@
 //! time before they read, so their replies queue up after `out` (`append`). `redis::client` limits that queue.
 
 use super::own_writes::OwnWrites;
-use super::stats::Timed;
+use super::usage::ConnUsage;
 use crate::flow::account::{Holder, Lease, Stage};
 use crate::flow::admit::Admit;
 use crate::flow::backlog::{Backlog, PIECE_BYTES, WHOLE_BYTES_MAX};
@@ -117,8 +117,7 @@ pub struct Conn {
     pub told_epoch: Cell<Option<u64>>,
     /// Its id among the connections that have sent a `call`, or 0 if it has sent none.
     pub calls_as: Cell<u32>,
-    /// The request whose time is being measured.
-    pub timed: Cell<Option<Timed>>,
+    pub usage: ConnUsage,
 }
 
 /// Marks a connection as slowed while it lives.
@@ -187,7 +186,7 @@ impl Conn {
             away: Cell::new(0),
             told_epoch: Cell::default(),
             calls_as: Cell::default(),
-            timed: Cell::default(),
+            usage: ConnUsage::default(),
         }
     }
 

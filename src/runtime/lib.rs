@@ -11,6 +11,7 @@ pub mod errand;
 pub mod flow;
 pub mod grant;
 pub mod health;
+mod latency;
 pub mod mailbox;
 pub mod namespaces;
 pub mod node;
@@ -25,6 +26,7 @@ mod throttle;
 pub mod ticket;
 pub mod tls_acceptor;
 pub mod upkeep;
+pub mod usage;
 pub mod users;
 pub mod vitals;
 

@@ -1,7 +1,10 @@
 //! What a shard counts, and the registry on which all shards of a node publish it.
 
+use super::latency::{Latencies, Latency};
+use super::namespaces::NamespaceTable;
 use super::refusals::{Reason, Refusals};
-use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, counter, gauge};
+use super::usage::{CoreUsage, Counters, NodeUsage, Usage};
+use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::live_files::LiveFiles;
@@ -21,32 +24,14 @@ const CODES: usize = 16;
 const WARNINGS_MAX: usize = 100;
 const WARNING_CHARS_MAX: usize = 1024;
 /// Where times of requests are counted that came to the Redis port.
-pub const REDIS: u16 = 0;
-/// The kinds `snapshot` and `cluster`. They wait on purpose, so a script that polls them must not raise the p99.
-const UNTIMED: std::ops::RangeInclusive<u16> = 40..=41;
-/// Bounds of the times of requests, in microseconds.
-const TIMES_US: [u64; 13] = [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000];
+pub(crate) const REDIS: u16 = 0;
 
 /// A request whose time is measured: one at a time of each connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Timed {
+pub(crate) struct Timed {
     pub id: u64,
     pub kind: u16,
     pub since: Mono,
-}
-
-/// Latencies of one kind of request.
-#[derive(Default)]
-struct Latencies {
-    counts: [Cell<u64>; TIMES_US.len() + 1],
-    sum_us: Cell<u64>,
-}
-
-impl Latencies {
-    fn buckets(&self) -> Buckets {
-        let bounds = TIMES_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
-        Buckets { counts: bounds.zip(self.counts.iter().map(Cell::get)).collect(), sum: self.sum_us.get() as f64 / 1e6 }
-    }
 }
 
 /// What a native request is for.
@@ -69,9 +54,12 @@ pub struct Stats {
     malformed: Cell<u64>,
     hints_not_kept: Cell<u64>,
     times: [Latencies; KINDS],
-    /// Since `take_longest`.
+    /// Since the core last published.
     longest: Cell<Duration>,
+    /// When the last CLIENT PAUSE ends or has ended.
+    pause_end: Cell<Mono>,
     pub refusals: Refusals,
+    pub(crate) usage: CoreUsage,
 }
 
 impl Default for Stats {
@@ -87,7 +75,9 @@ impl Default for Stats {
             hints_not_kept: Cell::new(0),
             times: std::array::from_fn(|_| Latencies::default()),
             longest: Cell::default(),
+            pause_end: Cell::default(),
             refusals: Refusals::default(),
+            usage: CoreUsage::default(),
         }
     }
 }
@@ -102,21 +92,32 @@ impl Stats {
         bump(&self.requests[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }]);
     }
 
-    /// A request was answered so long after it came.
-    #[inline]
-    pub fn took(&self, kind: u16, time: Duration) {
-        if UNTIMED.contains(&kind) {
-            return;
-        }
-        let (times, us) = (&self.times[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }], time.as_micros() as u64);
-        bump(&times.counts[TIMES_US.iter().position(|bound| us <= *bound).unwrap_or(TIMES_US.len())]);
-        times.sum_us.set(times.sum_us.get() + us);
+    /// A request that came at `since` is answered now. `counters` are those of its namespace.
+    #[inline(always)]
+    pub(crate) fn took(&self, kind: u16, counters: Option<&Counters>, since: Mono, now: Mono) {
+        // The clock stands still during a turn, and most reads are answered in theirs.
+        if since == now { self.add_time(kind, counters, Latency::ZERO) } else { self.took_turns(kind, counters, since, now) }
+    }
+
+    fn took_turns(&self, kind: u16, counters: Option<&Counters>, since: Mono, now: Mono) {
+        // An operator has asked for the wait until the end of a pause.
+        let pause_end = self.pause_end.get();
+        let time = now.since(if pause_end <= now { since.max(pause_end) } else { since });
+        self.add_time(kind, counters, Latency::of_us(time.as_micros() as u64));
         self.longest.set(self.longest.get().max(time));
     }
 
-    /// The longest time of a request since this was asked last.
-    pub fn take_longest(&self) -> Duration {
-        self.longest.take()
+    #[inline(always)]
+    fn add_time(&self, kind: u16, counters: Option<&Counters>, latency: Latency) {
+        self.times[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }].add(latency);
+        if let Some(counters) = counters {
+            counters.times.add(latency);
+        }
+    }
+
+    /// CLIENT PAUSE holds clients back until then.
+    pub fn pause_until(&self, end: Mono) {
+        self.pause_end.set(end);
     }
 
     pub fn error(&self, code: ErrorCode) {
@@ -185,7 +186,7 @@ impl Stats {
 static REQUESTS: Meaning = counter("requests_total", "Requests taken in, by command.");
 static REQUEST_TIMES: Meaning = Meaning {
     name: "request_duration_seconds",
-    help: "From a request's last byte to its answer, to within a turn of the core; of each connection one request at a time is measured.",
+    help: "From a request's last byte to its answer, without waits that were asked for. One request at a time of each connection counts.",
     kind: Kind::Histogram,
 };
 static ERRORS: Meaning = counter("errors_total", "Requests answered with an error, by code.");
@@ -267,6 +268,7 @@ struct Rows {
     longest: Duration,
     /// Bytes of the data folder; none: nobody has looked yet.
     used_bytes: Option<u64>,
+    usage: NodeUsage,
     last_snapshot_s: Option<u64>,
     vnodes: u32,
     memory_limit_bytes: u64,
@@ -295,13 +297,19 @@ impl StatsRegistry {
         self.rows().databases.insert(group, report);
     }
 
-    /// The longest time of a request since a core said so last.
-    pub fn took(&self, longest: Duration) {
+    /// Takes what a core has counted for the whole node since its last call: the longest time, and the use of each namespace.
+    pub fn take_from(&self, stats: &Stats, table: &NamespaceTable) {
         let mut rows = self.rows();
-        rows.longest = rows.longest.max(longest);
+        rows.longest = rows.longest.max(stats.longest.take());
+        rows.usage.take_from(&stats.usage, table);
     }
 
-    /// The same of all cores, since this was asked last.
+    /// By the label of the namespace.
+    pub fn usage(&self) -> BTreeMap<String, Usage> {
+        self.rows().usage.all().map(|(label, usage)| (label.to_owned(), usage.clone())).collect()
+    }
+
+    /// The longest time of a request on all cores, since this was asked last.
     pub fn take_longest(&self) -> Duration {
         std::mem::take(&mut self.rows().longest)
     }
@@ -405,7 +413,7 @@ impl StatsRegistry {
         self.rows().lost.clone()
     }
 
-    /// All shards' figures, labelled by core.
+    /// All shards' figures, labelled by core, and the use of each namespace.
     pub fn report(&self) -> Report {
         let mut whole = Report::new();
         for (core, report) in &self.rows().reports {
@@ -414,6 +422,7 @@ impl StatsRegistry {
         for (group, report) in &self.rows().databases {
             whole.absorb(report.clone(), ("core", &if *group == FIRST { "databases".to_owned() } else { format!("partition-{group}") }));
         }
+        self.rows().usage.report(&mut whole);
         whole
     }
 

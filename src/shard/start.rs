@@ -516,7 +516,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
             published.redis.note_memory();
             registry.health.publish_activity(published.common.core(), published.redis.activity());
             registry.publish(published.common.core(), report(&published));
-            registry.took(published.common.stats.take_longest());
+            registry.take_from(&published.common.stats, &published.common.namespaces());
             registry.publish_files(published.common.core(), published.common.engine.live_files());
             if let Some(why) = registry.lost() {
                 published.common.engine.give_up(&why);

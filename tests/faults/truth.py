@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from tests.harness.nodes import HTTP, Node, Site, cluster, member
-from tests.harness.processes import Process, built, defer, new_path, options, output, run_test, scope, wait_for
-from tests.ringkv_client import Client
+from tests.harness.nodes import HTTP, Node, Site, cluster, leader_of, member
+from tests.harness.processes import CPUS, Process, built, defer, new_path, options, output, run_test, scope, wait_for, workers
+from tests.harness.resp import Connection
+from tests.ringkv_client import Client, Error
 
 SMALL = ["--vnodes", 16, "--quiet", "true"]
+# Above the last bound of the histograms, which no request reaches by itself.
+WAIT_MS = 5_500
+USAGE = ["namespace_requests_total", "namespace_errors_total"]
+NAMED_MAX = 64
 
 
 def lone(*flags: object, site: Site | None = None) -> Node:
@@ -119,7 +126,170 @@ def node_of_other_ca() -> None:
         node.await_line("the caller's certificate is not from a CA")
 
 
+def metric(node: Node, name: str, label: str = "") -> float:
+    """0 if there is no such series."""
+    return sum(float(value) for row, labels, value in node.metrics().rows if row == name and label in labels)
+
+
+def publish(node: Node) -> None:
+    """Waits until the metrics have all that has happened. Each core publishes a ping that was sent afterwards."""
+    for _ in range(2):
+        pings = node.metrics().values("requests_total", '"ping"')
+        for core in range(len(pings)):
+            Client(node.host, node.port, core=core).ping()
+        wait_for("all cores publish", partial(has_more_pings, node, pings))
+
+
+def has_more_pings(node: Node, before: list[float]) -> bool:
+    return all(now > earlier for now, earlier in zip(node.metrics().values("requests_total", '"ping"'), before))
+
+
+def slowest_count(node: Node) -> float:
+    """The requests above the last bound of the histograms, which is 5 s."""
+    publish(node)
+    rows = [(labels, float(value)) for name, labels, value in node.metrics().rows if name.endswith("request_duration_seconds_bucket")]
+    return sum(value for labels, value in rows if "+Inf" in labels) - sum(value for labels, value in rows if 'le="5"' in labels)
+
+
+def wait_in_all_ways(node: Node) -> None:
+    node.redis().call(f"config set slowlog-log-slower-than {WAIT_MS * 900} latency-monitor-threshold {WAIT_MS * 9 // 10}")
+    commands = [f"blpop none {WAIT_MS / 1000}", f"xread block {WAIT_MS} streams none $", f"xread block {WAIT_MS} streams __feed__ $"]
+    commands.append(f"wait 2 {WAIT_MS}")
+    (subscriber := node.redis()).call("subscribe news")
+    (writer := node.redis()).call("set a b")
+    before = slowest_count(node)
+    with workers(2 * len(commands)) as (pool, _):
+        calls = [pool.submit(node.client().redis, *command.split()) for command in commands]
+        for call in calls + [pool.submit((writer if command.startswith("wait") else node.redis()).call, command) for command in commands]:
+            call.result()
+    node.redis().call("publish news late")
+    assert subscriber.read().leaves()[-1] == b"late"
+    node.redis().call(f"client pause {WAIT_MS} write")
+    with workers(1) as (pool, _):
+        call = pool.submit(node.client().redis, "set", "a", "c")
+        node.redis().call("set a d")
+        call.result()
+    assert (count := slowest_count(node) - before) == 0, f"{count} requests are said to have taken over 5 s"
+    assert [node.redis().ask(command).leaves() for command in ("slowlog get", "latency latest")] == [[], []]
+
+
+@scope()
+def asked_waits() -> None:
+    node = lone("--cores", ",".join(map(str, CPUS[:2])), "--memory", "128MiB")
+    node.tool("feed", "on")
+    wait_in_all_ways(node)
+    (sleeper := node.redis()).call(f"debug sleep {WAIT_MS / 1000}")
+    sleeper.call("ping")
+    assert slowest_count(node) == 0, "an operator's command counts"
+
+
+@scope()
+def asked_waits_in_cluster() -> None:
+    nodes = cluster(3, *SMALL)
+    nodes[0].tool("feed", "on")
+    leader = leader_of(nodes)
+    follower, lost = (node for node in nodes if node is not leader)
+    # WAIT then waits for its whole time.
+    lost.kill()
+    wait_in_all_ways(follower)
+    assert slowest_count(leader) == 0
+
+
+@scope()
+def long_polls() -> None:
+    source, mirror = lone(), lone()
+    source.tool("feed", "on")
+    Process("follower", built(), "mirror", "follow", f"{source.host}:{source.port}", "--port", mirror.port).await_line("in sync")
+    publish(source)
+    timed, calls = metric(source, "request_duration_seconds_count", '"call"'), metric(source, "requests_total", '"call"')
+    wait_for("the follower polls", lambda: metric(source, "requests_total", '"call"') > calls + 3)
+    assert metric(source, "request_duration_seconds_count", '"call"') == timed, "the polls of a mirror are timed"
+    source.client().in_words("catalog", ["policies"], zero=0)
+    source.client().redis("get", "a")
+    publish(source)
+    assert metric(source, "request_duration_seconds_count", '"catalog"') == 0
+    assert metric(source, "request_duration_seconds_count", '"call"') == timed + 1
+
+
+def usage(node: Node) -> dict[str, tuple[float, float]]:
+    """The requests and errors of each label."""
+    publish(node)
+    rows = node.metrics().rows
+    counts = [{labels.split('"')[1]: float(value) for name, labels, value in rows if name == wanted} for wanted in USAGE]
+    return {label: (requests, counts[1][label]) for label, requests in counts[0].items()}
+
+
+def use_namespaces(node: Node) -> None:
+    ids = {name: int(row["id"]) for name, row in node.client().namespaces().items()}
+    node.redis().call("acl setuser reader on >secret ~* +@read")
+    node.client().redis("set", "text", "a")
+    before = usage(node)
+    for core in range(len(node.metrics().values("connections"))):
+        client, reader = Client(node.host, node.port, core=core), Client(node.host, node.port, b"secret", user="reader", core=core)
+        for name in ("plain", "strict", "merging"):
+            client.namespace = reader.namespace = ids[name]
+            assert client.multi_get([b"x", b"y", b"z"]) == [None] * 3 and client.get(b"x") is None
+            assert fails(partial(reader.put, b"x", b"")) and fails(partial(client.call, "scan", vnode=99, limit=0, flags=0, cursor=b""))
+        assert fails(partial(client.redis, "incr", "text")) and client.redis("get", "x", database=3) is None
+    cores = core + 1
+    # A client that begins with ASKING is not redirected.
+    Connection(node.slots_port).pipeline(["asking"] + ["get x"] * 19 + ["get"])
+    node.redis().pipeline(["get x"] * 20 + ["get"])
+    (connection := node.redis()).call("select 3")
+    connection.pipeline(["get x"] * 20 + ["incrby x y"])
+    after = usage(node)
+    added = {label: tuple(now - then for now, then in zip(after[label], before.get(label, (0, 0)))) for label in after}
+    assert {label: counts for label, counts in added.items() if any(counts)} == {
+        "plain": (4 * cores, 2 * cores),
+        "strict": (4 * cores + 21, 2 * cores + 1),
+        "merging": (5 * cores + 21, 2 * cores + 1),
+        "(databases)": (cores + 22, cores + 1),
+    }, added
+    for name in ("plain", "strict", "merging", "(databases)"):
+        assert metric(node, "namespace_request_duration_seconds_count", f'"{name}"') > 0
+    row = re.search(r"errors/s.*?<td>plain<(.*?)<tr>", page(node))
+    assert row and row[1].endswith("s"), "the page has no p99 of the namespace"
+
+
+def fails(request: Callable[[], object]) -> bool:
+    with suppress(Error):
+        request()
+        return False
+    return True
+
+
+@scope()
+def namespaces() -> None:
+    flags = ["--redis-cluster-port", 0, "--redis-cluster-namespace", "strict"]
+    for nodes in ([lone("--cores", ",".join(map(str, CPUS[:2])), "--memory", "128MiB", *flags)], cluster(3, *SMALL, *flags)):
+        for words in ("plain", "strict --strict", "merging --on-conflict crdt --redis-database 3"):
+            nodes[0].tool("ns", "create", *words.split())
+        wait_for("the port shows the namespace", partial(shows_namespace, nodes[-1]))
+        use_namespaces(nodes[-1])
+
+
+def shows_namespace(node: Node) -> bool:
+    return not Connection(node.slots_port).pipeline(["asking", "get x"])[1].is_error
+
+
+@scope()
+def many_namespaces() -> None:
+    node = lone()
+    client = node.client()
+    for number in range(NAMED_MAX + 5):
+        client.namespace = client.create_merging(f"team-{number}", "newest")
+        client.get(b"x")
+    found = usage(node)
+    assert len(found) == NAMED_MAX + 2 and found["(other)"] == (5, 0), f"{len(found)} series"
+    node.tool("ns", "remove", removed := next(label for label in found if label.startswith("team")), "--yes")
+    client.namespace = client.create_merging("late", "newest")
+    client.get(b"x")
+    found = usage(node)
+    assert (found["late"], found["(other)"], removed in found) == ((1, 0), (5, 0), False)
+
+
 PARTS: list[Callable[[], None]] = [private_files, dead_node, stopped_core, other_ca, node_of_other_ca]
+PARTS += [asked_waits, asked_waits_in_cluster, long_polls, namespaces, many_namespaces]
 
 
 def check(given: argparse.Namespace) -> None:

@@ -1,8 +1,7 @@
-//! The page's tables of nodes, databases and namespaces.
+//! The page's tables of nodes and databases.
 
 use super::cluster::NodeRow;
 use super::{count, percent, slowest, time, whole};
-use ringkv_base::metrics::Report;
 use ringkv_control::overview::{Cell, Table};
 use ringkv_peers::view::DatabasesView;
 
@@ -60,37 +59,6 @@ pub(super) fn databases(databases: &DatabasesView) -> Table {
     Table { title: "Redis databases", note: note.to_owned(), heads: &["name", "keys"], rows: in_use.into_iter().map(row).collect() }
 }
 
-fn keys_cell(keys: Option<f64>) -> Cell {
+pub(super) fn keys_cell(keys: Option<f64>) -> Cell {
     keys.map_or_else(|| Cell::dim("not counted yet"), |keys| Cell::plain(whole(keys)))
-}
-
-pub(super) fn namespaces(report: &Report, is_in_cluster: bool) -> Table {
-    let of = |metric, namespace: &str| {
-        report.by_label(metric, "namespace").filter(|(name, _)| *name == namespace).map(|(_, value)| value).reduce(|sum, value| sum + value)
-    };
-    let label = |label| report.by_label("namespace_info", label).map(|(text, _)| text);
-    let mut rows = Vec::new();
-    for (((name, kind), replicas), database) in label("namespace").zip(label("kind")).zip(label("replicas")).zip(label("database")) {
-        let ttl = of("namespace_default_ttl_seconds", name).filter(|seconds| *seconds > 0.0);
-        let shown_as = if database.is_empty() { String::new() } else { format!(", as Redis database {database}") };
-        rows.push(vec![
-            Cell::plain(name),
-            Cell::plain(format!("{kind}: {}{shown_as}", meaning_of(kind))),
-            keys_cell(of("keys", name)),
-            Cell::plain(if is_in_cluster { replicas } else { "1" }),
-            ttl.map_or_else(|| Cell::dim("none"), |seconds| Cell::plain(format!("{seconds} s"))),
-        ]);
-    }
-    Table { title: "Namespaces", note: String::new(), heads: &["name", "kind", "keys on this node", "replicas", "default TTL"], rows }
-}
-
-/// `kind` is a policy as `ringkv ns create` takes it.
-fn meaning_of(kind: &str) -> &'static str {
-    match kind {
-        "newest" => "the last write wins",
-        "siblings" => "concurrent values are all kept",
-        "crdt" => "counters, lists, sets and hashes merge",
-        "strict" => "linearizable",
-        _ => "a function merges concurrent values",
-    }
 }

@@ -406,7 +406,7 @@ fn serve(
     redis.tracking.end(database);
     if ran.is_err() || is_nothing(&out) || out.starts_with(b"-") {
         let (receipt, mut pushed) = waiter.client.end_answer();
-        waiter.client.give(receipt, &mut pushed);
+        waiter.client.give_pushed(receipt, &mut pushed);
     }
     waiter.is_long.set(matches!(ran, Err(RunError::Retry(Retry::Yield))));
     let receipt = ran?;

@@ -24,8 +24,15 @@ pub(crate) async fn tell_all(redis: &Rc<Redis>, word: OperatorWord) -> Result<()
 
 pub(crate) fn hear_operator(redis: &Rc<Redis>, from: usize, word: OperatorWord) {
     match word {
-        OperatorWord::Pause { ms, is_for_all } => redis.pause.begin(redis.common.io.now(), Duration::from_millis(ms), is_for_all),
-        OperatorWord::Unpause => redis.pause.end(),
+        OperatorWord::Pause { ms, is_for_all } => {
+            let now = redis.common.io.now();
+            redis.pause.begin(now, Duration::from_millis(ms), is_for_all);
+            redis.common.stats.pause_until(redis.pause.until(now).unwrap_or(now));
+        }
+        OperatorWord::Unpause => {
+            redis.pause.end();
+            redis.common.stats.pause_until(redis.common.io.now());
+        }
         OperatorWord::Monitors { count } if from != usize::from(redis.common.core()) => {
             redis.monitors.set_elsewhere(from, count);
             redis.show_scripts_of_leaders();

@@ -15,7 +15,6 @@ use ringkv_command::tree::is_same;
 use ringkv_command::words::row_of;
 use ringkv_engine::PREFETCH_MAX;
 use ringkv_keyspace::database::DatabasePart;
-use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::{Attempt, Bundle};
 use ringkv_runtime::flow::pace;
@@ -182,7 +181,7 @@ impl Pipeline {
         executor.output.depend_on(receipt);
         let rows = &rows[..attempt.ran.get()];
         executor.output.may_have_published |= redis.channels.is_owing() && rows.iter().any(|row| matches!(row.how, How::Eval));
-        redis.figures.add(Count::Commands, rows.len() as u64);
+        redis.count_commands(&executor.client, rows.len());
         redis.profiler.measured_together(&executor.client, rows);
         executor.client.last.set(redis.common.io.now());
         self.last_row = rows.last().copied();

@@ -21,7 +21,6 @@ use ringkv_base::record::slot_of;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server, left_out};
 use ringkv_command::words::row_of;
-use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_runtime::flow::overdraft::NO_MEMORY;
@@ -139,7 +138,7 @@ impl Dispatcher {
 
     /// `last_row` is the row of the client's last command, and becomes that of this one.
     pub(super) async fn handle(&mut self, last_row: &mut Option<&'static CommandSpec>, args: Args<'_>) {
-        self.redis.figures.add(Count::Commands, 1);
+        self.redis.count_commands(&self.client, 1);
         self.client.last.set(self.redis.common.io.now());
         if self.client.wants.get() != Wants::All {
             // The client wanted the earlier answers. They may be sent while this command waits.
@@ -170,7 +169,7 @@ impl Dispatcher {
         }
         // If the output was handed over while the command ran, `begun` was reset with it.
         let at = self.responder.output.begun.min(self.responder.output.bytes.len());
-        self.redis.figures.answered(&self.responder.output.bytes[at..]);
+        self.redis.count_answer(&self.client, &self.responder.output.bytes[at..]);
         let is_push = self.client.answers_by_push.take();
         match self.client.wants.get() {
             Wants::All => {}

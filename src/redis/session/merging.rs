@@ -11,7 +11,6 @@ use crate::node::NamespaceCall;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_conflict::commands::{self, needs_order};
-use ringkv_keyspace::figures::Count;
 use ringkv_wire::call::Item;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Ahead, Args, RequestReader};
@@ -48,11 +47,13 @@ impl Session {
                 asked.push(self.dispatcher.ask_namespace(args));
             }
             for (at, request) in asked.iter().enumerate() {
+                let begun = self.dispatcher.responder.output.bytes.len();
                 self.dispatcher.answer_from(request, reader.args_ahead(&ahead, at)).await;
+                redis.count_answer(&self.client, &self.dispatcher.responder.output.bytes[begun..]);
             }
             reader.skip(&ahead, asked.len());
             self.owed.requests += asked.len() as u64;
-            redis.figures.add(Count::Commands, asked.len() as u64);
+            redis.count_commands(&self.client, asked.len());
             match self.dispatcher.responder.output.end_or_give().await {
                 None if !asked.is_empty() && !self.is_limited() => self.client.last.set(self.redis.common.io.now()),
                 end => return end,

@@ -121,7 +121,9 @@ impl Session {
         let begun = self.dispatcher.responder.output.bytes.len();
         let has_read =
             may_read && follower.read_at_once(number, self.freshness(), (row, args), &mut self.dispatcher.responder.output.answer());
-        (has_read && self.dispatcher.responder.output.cover_or_drop(begun)).then(|| self.take_reads(reader, &[row]))
+        (has_read && self.dispatcher.responder.output.cover_or_drop(begun)).then_some(())?;
+        self.redis.count_answer(&self.client, &self.dispatcher.responder.output.bytes[begun..]);
+        Some(self.take_reads(reader, &[row]))
     }
 
     /// After READONLY: lets a replica answer the next reads, and returns how many they were.
@@ -155,9 +157,11 @@ impl Session {
             && lanes.watcher.of(group).find().await.is_none();
         self.client.meter.begin(redis.common.io.now());
         if is_refused {
+            redis.count_answer(&self.client, format!("-{MASTER_DOWN}").as_bytes());
             self.dispatcher.answer().error(MASTER_DOWN);
             return Some(self.take_reads(reader, &rows[..1]));
         }
+        replies.iter().map_while(Option::as_ref).for_each(|reply| redis.count_answer(&self.client, reply));
         let count = replies.into_iter().map_while(|reply| Some(self.dispatcher.responder.add_replies(&reply?))).count();
         (count > 0).then(|| self.take_reads(reader, &rows[..count]))
     }

@@ -18,7 +18,6 @@ use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::signal::either;
-use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::places::Part;
 use ringkv_keyspace::program::{Program, Step, Work};
@@ -118,7 +117,7 @@ impl Session {
 
     #[inline]
     pub(super) fn note_ran(&mut self, count: usize, last: Option<&'static CommandSpec>) {
-        self.redis.figures.add(Count::Commands, count as u64);
+        self.redis.count_commands(&self.client, count);
         self.pipeline.last_row = last;
         self.client.last_command.set(last);
         self.client.last.set(self.redis.common.io.now());
@@ -230,7 +229,7 @@ impl Session {
     fn count_reply(&mut self, row: &'static CommandSpec, begun: usize, timed: Option<(u64, Args<'_>)>) {
         let (redis, bytes) = (&self.redis, &mut self.dispatcher.responder.output.bytes);
         if bytes.get(begun) == Some(&b'-') {
-            redis.figures.answered(&bytes[begun..]);
+            redis.count_answer(&self.client, &bytes[begun..]);
             redis.profiler.times.failed(row);
         }
         match timed {

@@ -45,6 +45,12 @@ fn is_whole_document(row: &CommandSpec, args: Args<'_>) -> bool {
     row.action == Action::JsonGet && args.len() <= 3 && args.get(2).is_none_or(|path| matches!(path, b"$" | b"."))
 }
 
+/// Whether a command's waits are no latency: those of WAIT, and of an operator's commands, which include the long polls of the feed.
+/// A command that blocks on keys restarts its time by itself.
+fn waits_on_purpose(row: &CommandSpec) -> bool {
+    row.has_flag(Flag::Admin) || row.has_flag(Flag::Blocking) && matches!(row.how, How::Own(_))
+}
+
 /// The timings of one core's commands.
 pub(crate) struct Profiler {
     common: Rc<Common>,
@@ -90,6 +96,9 @@ impl Profiler {
             if !std::mem::take(&mut is_first) {
                 // The wait does not count: restart from the clock reading of this turn.
                 meter.begin(self.common.io.now());
+                if waits_on_purpose(row) {
+                    client.asked.set(self.common.io.now());
+                }
             }
             let polled = run.as_mut().poll(context);
             if polled.is_pending() {

@@ -9,3 +9,4 @@ pub(crate) mod sampler;
 pub(crate) mod secrets;
 pub(crate) mod slowlog;
 pub(crate) mod times;
+mod usage;

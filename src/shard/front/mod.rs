@@ -24,6 +24,7 @@ mod several;
 pub mod shard;
 mod stamp;
 pub(crate) mod strict;
+mod usage;
 pub(crate) mod welcome;
 
 pub use ringkv_redis as redis;

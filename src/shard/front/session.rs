@@ -26,7 +26,6 @@ use ringkv_runtime::flow::priority::Priority;
 use ringkv_runtime::mailbox::{Greeting, Mail, PeerConnection};
 use ringkv_runtime::pressure::{Cut, verdicts};
 use ringkv_runtime::refusals::Reason;
-use ringkv_runtime::stats::Timed;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_runtime::tls_acceptor::{Dealt, Entered};
 use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
@@ -394,9 +393,7 @@ fn carry_out(
             conn.incoming.set(None);
             conn.input.resize(0);
             conn.begin_request();
-            if conn.timed.get().is_none() {
-                conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.common.io.now() }));
-            }
+            super::usage::begin(&shard.common, conn, (*id, asked.form.kind), asked.request.as_ref().ok());
             priority.note(matches!(&asked.request, Ok(request) if matches!(request.command, Command::Get { .. })));
             shard.common.stats.request(asked.form.kind);
             let ticket = Ticket { origin: Origin::Connection(conn.clone()), id: *id };
