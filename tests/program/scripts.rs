@@ -92,6 +92,7 @@ scripts! {
     flipped_bits: "python3 -m tests.faults.heal", [];
     limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts reserve", [];
     audit_log: "python3 -m tests.faults.tenants audit", [];
+    figures_and_logs: "python3 -m tests.faults.truth", [];
     remedies_for_a_namespace: "python3 -m tests.faults.remedies", [];
     catch_up_after_a_return: "python3 -m tests.faults.catch_up return --short --rate 500", [];
 }
