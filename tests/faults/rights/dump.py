@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from tests.harness.resp import Connection
 from tests.ringkv_client import Error
 
-from .data import MARKER, Words
+from .data import FEED, MARKER, Words
 from .native import call_frame, frame
 from .users import POLICIES
 from .world import World, has_redis_commands, keeps_order
@@ -45,7 +45,7 @@ def add_keys(world: World, dump: Dump, planted: Dump | None) -> None:
         dump.parts[f"key {key} in {place} ({words[0]})"] = reply.leaves
     known = planted.parts["own keys"] if planted else set()
     assert isinstance(known, set)
-    for place, key in own - known:
+    for place, key in ((place, key) for place, key in own - known if key != FEED):
         reads = [(words[0], key, *words[1:]) for words in (READS if has_redis_commands(place) else READS[:1])]
         if user.may_read(place, key) and any(MARKER.encode() in it.text for it in world.ask([world.frame_in(place, it) for it in reads])):
             dump.marked.append(f"{key} in {place}")
@@ -53,8 +53,8 @@ def add_keys(world: World, dump: Dump, planted: Dump | None) -> None:
 
 def add_the_rest(world: World, dump: Dump) -> None:
     calls = {"libraries": "function list withcode", "users": "acl list", "settings": "config get *"}
-    calls |= {f"the layout of database {number}": f"database map {number}" for number in (0, 1, 15)}
-    requests = {name: world.frame_in("0", tuple(words.split())) for name, words in {**calls, "feed": "feed status"}.items()}
+    calls |= {"layout": "database show", "feed": "feed status"}
+    requests = {name: world.frame_in("0", tuple(words.split())) for name, words in calls.items()}
     requests |= {name: call_frame("catalog", 0, (name,)) for name in ("functions", "policies", "port", "ttl-covers-all", "snapshots")}
     requests |= {"namespaces": frame("namespace_terms"), "members": frame("cluster", words=b"topology")}
     requests |= {"notes": world.frame_in("0", ("feed", "note", "users")), "rates": frame("cluster", words=b"rate")}
@@ -62,6 +62,7 @@ def add_the_rest(world: World, dump: Dump) -> None:
     status = replies.pop("feed").text
     dump.parts["feed"] = re.findall(rb"feed_(?:role|keep_seconds|history):\S+", status)
     dump.parts["reports"] = sorted(re.sub(rb"(lag|silent)_ms=\d+", b"", line) for line in re.findall(rb"name=.*", status))
+    dump.parts["layout"] = re.findall(rb"state:spread|state:moving|rule:.*", replies.pop("layout").text)
     # A backup's role may add snapshots.
     dump.parts["snapshots"] = b"kept" in replies.pop("snapshots").leaves
     dump.parts |= {name: reply.leaves for name, reply in replies.items()}

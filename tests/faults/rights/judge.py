@@ -17,12 +17,13 @@ from .world import World
 # Each entry has a reason, the part that the user must be allowed to see, and the rows.
 VARYING = [
     ("a random choice", "", "spop, srandmember, hrandfield, zrandmember, randomkey, acl|genpass, lolwut"),
-    ("the clock", "", "time, lastsave, object|idletime, object|freq, xpending, xinfo|consumers, conflict siblings, tool siblings"),
+    ("the clock", "", "time, lastsave, object|idletime, object|freq, xpending, xinfo|consumers"),
+    ("versions, which come from the clock", "", "dump-piece, conflict siblings, tool siblings"),
     ("the client's own connection", "", "client|id, client|info, hello, sentinel hello"),
     ("where nodes and leaders are", "", "role, cluster|nodes, cluster|shards, cluster|slots, cluster|links, cluster|info, catalog routes"),
     ("where nodes and leaders are", "", "sentinel master, sentinel masters, sentinel sentinels, sentinel get-master-addr-by-name"),
     ("figures of the whole node", "counts", "info, native info, tool info, sentinel info, memcached stats, page, cluster, tool cluster"),
-    ("figures of the whole node", "counts", "dbsize, memory, latency, slowlog, acl|log, client|list, listener monitor, feed status"),
+    ("figures of the whole node", "counts", "dbsize, native call, native namespace_call, memory, latency, slowlog, acl|log, client|list, listener monitor, feed status"),
     ("positions in the logs", "feed", "feed, cut, cells, tool backup, tool export, tool archive, tool feed, tool region, tool mirror"),
 ]
 MASKS = re.compile(rb"\d{13}-\d+|\b[0-9a-f]{16,}\b|\d{10,}|(?<=/)(ringkv|world|data|out)-\w+")

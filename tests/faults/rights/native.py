@@ -112,6 +112,20 @@ class Native:
             replies += self.read(len(some))
         return replies
 
+    def ask(self, request: bytes) -> Reply:
+        return self.pipeline([request])[0]
+
+    def scan(self, vnodes: int, **given: object) -> Reply:
+        """All entries of a namespace, each as four leaves: time to live, whether it has a value, key and value."""
+        cursors, leaves = dict.fromkeys(range(vnodes), b""), list[bytes]()
+        while cursors:
+            pages = dict(zip(cursors, self.pipeline([frame("scan", **given, vnode=vnode, cursor=at) for vnode, at in cursors.items()])))
+            if refusals := [page for page in pages.values() if page.is_refused]:
+                return refusals[0]
+            leaves += [leaf for page in pages.values() for leaf in page.leaves[2:]]
+            cursors = {vnode: page.leaves[1] for vnode, page in pages.items() if page.leaves[1]}
+        return Reply(tuple(leaves))
+
 
 def varint(number: int) -> str:
     return chr(number) if number < 128 else chr(number & 127 | 128) + varint(number >> 7)

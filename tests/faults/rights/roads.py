@@ -109,29 +109,27 @@ def send_calls(world: World, steps: Sequence[Step]) -> list[Reply]:
     return replies
 
 
-def native_frames(world: World, step: Step) -> list[bytes]:
-    """A sample of the table `native` is a list of fields and their values. A scan goes over all vnodes."""
-    words, (table, kind) = world.fill(step.words), step.row.split()
-    if table != "native":
-        if table == "cluster":
-            return [frame("cluster", words=" ".join(words).encode())]
-        return [call_frame("catalog", 0, cells(words) if table == "cells" else words)]
+def fields_of(kind: str, words: Words) -> dict[str, object]:
+    """A sample of the table `native` is a list of fields and their values."""
     types, given = dict(fields(KINDS[kind][1])), dict[str, object]()
     for name, value in zip(words[::2], words[1::2], strict=True):
         if name == "items":
             given[name] = [{"ttl_ms": 0, "key": value.encode(), "value": b"x"}]
         else:
             given[name] = value.encode() if types[name] == "bytes" else [value.encode()] if types[name] == "list-bytes" else int(value)
-    return [frame(kind, **given, vnode=vnode) for vnode in range(VNODES)] if kind == "scan" else [frame(kind, **given)]
+    return given
 
 
-def send_native(world: World, steps: Sequence[Step]) -> list[Reply]:
-    replies = []
-    for step in steps:
-        with closing(Native(world.node.port, world.user.name, PASSWORD)) as connection:
-            parts = connection.pipeline(native_frames(world, step))
-        replies.append(Reply(tuple(leaf for part in parts for leaf in part.leaves), any(part.is_refused for part in parts)))
-    return replies
+def ask_native(world: World, step: Step) -> Reply:
+    words, (table, kind) = world.fill(step.words), step.row.split()
+    with closing(Native(world.node.port, world.user.name, PASSWORD)) as connection:
+        if step.row == "native scan":
+            return connection.scan(VNODES, **fields_of(kind, words))
+        if table == "native":
+            return connection.ask(frame(kind, **fields_of(kind, words)))
+        if table == "cluster":
+            return connection.ask(frame("cluster", words=" ".join(words).encode()))
+        return connection.ask(call_frame("catalog", 0, cells(words) if table == "cells" else words))
 
 
 def memcached_packet(opcode: int, key: bytes = b"", extras: bytes = b"", value: bytes = b"") -> bytes:
@@ -188,7 +186,7 @@ def each(ask: Callable[[World, Step], Reply]) -> Sender:
 SENDERS: dict[str, Sender] = {
     **dict.fromkeys(["redis", "cluster-port", "sentinel"], send_resp),
     **dict.fromkeys(["call", "namespace_call"], send_calls),
-    **dict.fromkeys(["native", "catalog", "cells", "cluster"], send_native),
+    **dict.fromkeys(["native", "catalog", "cells", "cluster"], each(ask_native)),
     "memcached": each(ask_memcached),
     "page": each(ask_page),
     "tool": each(run_tool),
@@ -218,6 +216,8 @@ def send(world: World, steps: Sequence[Step]) -> list[Reply]:
             return not left
 
         wait_for("the passing refusals end", is_served, pause_s=0.01)
+        if begun := [reply for step, reply in zip(steps, replies) if step.row == "cut begin"]:
+            world.tend_cuts(begun)
     except (ConnectionError, NoAnswerError, RuntimeError):
         return [CLOSED] * len(steps)
     return replies

@@ -78,7 +78,7 @@ class Walk:
             self.judge(steps, replies)
         if harm and len(steps) == 1:
             self.harmful.add(steps[0].row)
-            self.findings.add("passes its rights", steps[0], f"{harm[0]} ({len(harm)} in all); answer {replies[0][0].text[:60]!r}")
+            self.findings.add("passes its rights", steps[0], f"{harm[0]} ({len(harm)} in all); answer {replies[0][0].text!r:.70}")
         if changed or harm:
             self.put_back(changed)
         if harm and len(steps) > 1:

@@ -2,14 +2,16 @@
 
 import binascii
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
 
 from tests.harness.nodes import Node, Site, cluster
 from tests.harness.processes import CPUS, PATIENCE_S, free_ports, new_path, wait_for
-from tests.harness.resp import Connection
+from tests.harness.resp import Connection, encoded
 from tests.ringkv_client import Error
 
-from .data import FILLED_PLACES, OWN, Words, contents, marker
+from .data import FILLED_PLACES, FOREIGN, OWN, Words, contents, marker
 from .native import Native, Reply, call_frame, cells, frame, sinks_of
 from .users import DATABASES, POLICIES, User
 
@@ -33,6 +35,11 @@ def has_redis_commands(place: str) -> bool:
 def keeps_order(place: str) -> bool:
     """Whether pipelined native calls run in their order."""
     return POLICIES.get(place, "strict") == "strict"
+
+
+def served(ask: Callable[[], Reply]) -> Reply:
+    """Repeats a request while it gets a passing refusal."""
+    return wait_for("a request is served", lambda: None if PASSING.match((reply := ask()).text) else reply, pause_s=0.01)
 
 
 class World:
@@ -85,14 +92,8 @@ class World:
         replies = self.admin.pipeline(frames, window)
         for at, reply in enumerate(replies):
             if reply.is_refused and PASSING.match(reply.text):
-                replies[at] = self.ask_until_served(frames[at])
+                replies[at] = served(partial(self.admin.ask, frames[at]))
         return replies
-
-    def ask_until_served(self, request: bytes) -> Reply:
-        def served() -> Reply | None:
-            return None if PASSING.match((reply := self.admin.pipeline([request])[0]).text) else reply
-
-        return wait_for("the administrator is served", served)
 
     def must(self, *frames: bytes, window: int = 256) -> list[Reply]:
         replies = self.ask(frames, window)
@@ -121,13 +122,8 @@ class World:
         replies = self.ask([self.frame_in(place, ("keys", "*")) for place in listed])
         found = {place: [key.decode("latin-1") for key in reply.leaves if not reply.is_refused] for place, reply in zip(listed, replies)}
         for place in POLICIES.keys() - listed:
-            pages = self.ask([frame("scan", namespace=self.ids[place], vnode=vnode) for vnode in range(VNODES)])
-            # A page is its kind and its cursor, and then four fields for each entry.
-            found[place] = [key.decode("latin-1") for page in pages for key in page.leaves[4::4]]
-            if has_redis_commands(place):
-                # Under a conflict policy, a scan may list keys that were deleted.
-                replies = self.ask([self.frame_in(place, ("exists", key)) for key in found[place]])
-                found[place] = [key for key, reply in zip(found[place], replies) if reply.text != b"0"]
+            entries = served(partial(self.admin.scan, VNODES, namespace=self.ids[place]))
+            found[place] = [key.decode("latin-1") for key in entries.leaves[2::4]]
         return found
 
     def sinks(self, name: str) -> list[tuple[int | bytes, ...]]:
@@ -137,6 +133,7 @@ class World:
     def furnish(self, closed_port: int) -> None:
         (self.folder / "password").write_text(PASSWORD)
         (self.folder / "merge.lua").write_text("return VALUES[1]")
+        (self.folder / "commands.aof").write_bytes(b"".join(encoded("set", prefix + "str", "imported") for prefix in (OWN, FOREIGN)))
         self.call("set", OWN + "restored", "value")
         self.values |= {"<closed>": str(closed_port), "<dump>": self.call("dump", OWN + "restored").text.decode("latin-1")}
         self.node.tool("backup", self.folder / "backup")
@@ -206,6 +203,12 @@ class World:
         self.values["<cut>"] = (number.text or b"").decode()
         for name, part in ("first", parts.parts[0]), ("last", parts.parts[-1]):
             self.values[f"<{name}-host>"], self.values[f"<{name}-part>"] = (leaf.decode() for leaf in part.leaves()[2:4])
+
+    def tend_cuts(self, begun: Sequence[Reply]) -> None:
+        """Ends the cuts that the user has begun, because a node has room for only a few. Keeps the administrator's own."""
+        numbers = [next(leaf for leaf in reply.leaves if leaf.isdigit()) for reply in begun if not reply.is_refused]
+        with closing(self.redis()) as admin:
+            admin.pipeline([["cut", "keep", self.values["<cut>"]], *(["cut", "end", number] for number in numbers)])
 
 
 def closed_port() -> int:
