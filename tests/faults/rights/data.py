@@ -1,5 +1,6 @@
 """The keys of the two worlds. A key that the user may read is the same in both. All others differ, and carry the marker."""
 
+import binascii
 from functools import cache
 
 from tests.harness.processes import ROOT
@@ -8,8 +9,9 @@ from .users import POLICIES, User
 
 MARKER = "ZQXJKVW"
 FEED = "__feed__"
-# All these keys share a slot, so one node of the Redis Cluster port serves them.
-OWN, FOREIGN = "cart:{c}", "vault:{c}"
+# All these keys share the slot of the feed's name, so one node of the Redis Cluster port serves them.
+OWN, FOREIGN = "cart:{aght}", "vault:{aght}"
+SLOT = binascii.crc_hqx(FEED.encode(), 0) % 16384
 SAMPLE_FILES = [ROOT / "tests/vectors" / name for name in ("redis.txt", "modules.txt", "rights.txt")]
 ABSENT = ["none", "fresh", "big_list", "big_zset", "queue"]
 FILLED_PLACES = ["0", "1", "15", *POLICIES]

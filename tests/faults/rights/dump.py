@@ -12,7 +12,7 @@ from .users import POLICIES
 from .world import World, has_redis_commands, keeps_order
 
 # `World.plant` puts these parts back. A change of any other part needs a new world.
-PLANTED = ("key ", "libraries", "reports", "sinks of ", "own keys")
+PLANTED = ("key ", "libraries", "new libraries", "reports", "sinks of ", "own keys")
 READS = [("get",), ("lrange", "0", "-1"), ("smembers",), ("hgetall",), ("zrange", "0", "-1"), ("xrange", "-", "+")]
 
 
@@ -52,7 +52,8 @@ def add_keys(world: World, dump: Dump, planted: Dump | None) -> None:
 
 
 def add_the_rest(world: World, dump: Dump) -> None:
-    calls = {"libraries": "function list withcode", "users": "acl list", "settings": "config get *"}
+    calls = {"libraries": "function list libraryname bank withcode", "new libraries": "function list libraryname mine"}
+    calls |= {"users": "acl list", "settings": "config get *"}
     calls |= {"layout": "database show", "feed": "feed status"}
     requests = {name: world.frame_in("0", tuple(words.split())) for name, words in calls.items()}
     requests |= {name: call_frame("catalog", 0, (name,)) for name in ("functions", "policies", "port", "ttl-covers-all", "snapshots")}

@@ -52,13 +52,6 @@ def change_hidden_data(world: World) -> None:
         witness.read()
 
 
-def master_port(world: World) -> int:
-    """The Redis Cluster port of the node that serves the keys of the samples."""
-    with closing(world.redis(world.node.slots_port)) as admin:
-        answer = admin.ask(["exists", OWN])
-    return next((node.slots_port for node in world.nodes if answer.raw.endswith(b":%d\r\n" % node.slots_port)), world.node.slots_port)
-
-
 def begin(world: World, step: Step) -> Callable[[], Reply]:
     """Starts one listener. The result ends it, and returns all that it has heard."""
     if step.road.port in ("call", "namespace_call"):
@@ -70,7 +63,7 @@ def begin(world: World, step: Step) -> Callable[[], Reply]:
                 return native.read(1)[0]
 
         return end
-    connection = log_in(world, step.road, master_port(world) if step.road.port == "cluster-port" else 0)
+    connection = log_in(world, step.road)
     connection.send(commands := str(step).split("; "))
     if str(step) in BLOCKED:
         return lambda: reply_of([connection.read(), *read_to_end(connection)])

@@ -5,8 +5,9 @@ import http.client
 import itertools
 import re
 import socket
-from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 
 from tests.harness.processes import PATIENCE_S, Process, built, new_path, wait_for
 from tests.harness.resp import Answer, Connection, NoAnswerError
@@ -18,6 +19,8 @@ from .steps import Road, Step
 from .world import PASSING, PASSWORD, VNODES, World, has_redis_commands, keeps_order
 
 WINDOW = 128
+# This only ends a hang.
+SILENCE_S = 60
 SCRIPT = "return redis.pcall(unpack(ARGV))"
 # A command of these categories may change or end its connection, so it gets one of its own.
 ABOUT_CONNECTION = {"@connection", "@pubsub", "@transaction", "@admin"}
@@ -26,6 +29,21 @@ CLOSED = Reply((b"(the connection was closed)",), True)
 AT_WORK = re.compile("saved a base")
 
 Sender = Callable[[World, Sequence[Step]], list[Reply]]
+
+
+class SilenceError(Exception):
+    """A node has not answered this step, or one of those that were sent with it."""
+
+    def __init__(self, step: Step) -> None:
+        self.step = step
+
+
+@contextmanager
+def awaiting(step: Step) -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError as error:
+        raise SilenceError(step) from error
 
 
 def reply_of(answers: Sequence[Answer]) -> Reply:
@@ -53,9 +71,23 @@ def tidying(world: World, step: Step) -> list[Words]:
     return [words for prefix, name in keys for words in [("del", prefix + name), *making(user, world.twin, place, prefix, name)]]
 
 
+def port_of(world: World, road: Road) -> int:
+    if road.port == "cluster-port":
+        return world.master_port()
+    return world.node.sentinel_port if road.port == "sentinel" else world.node.redis_port
+
+
+def passing_refusal(reply: Reply) -> bytes | None:
+    return next((leaf for leaf in reply.leaves if PASSING.match(leaf)), None) if reply.is_refused else None
+
+
+def unless_untidy(reply: Reply, tidied: Iterable[Reply]) -> Reply:
+    """A step must be repeated if its keys were not put back."""
+    return next((refusal for refusal in tidied if passing_refusal(refusal)), reply)
+
+
 def log_in(world: World, road: Road, port: int = 0) -> Connection:
-    ports = {"redis": world.node.redis_port, "cluster-port": world.node.slots_port, "sentinel": world.node.sentinel_port}
-    connection = Connection(port or ports[road.port], timeout_s=PATIENCE_S)
+    connection = Connection(port or port_of(world, road), timeout_s=SILENCE_S)
     connection.call(["auth", world.user.name, PASSWORD])
     if road.target == "9":
         connection.call("select 9")
@@ -78,6 +110,7 @@ def read_to_end(connection: Connection) -> list[Answer]:
 
 def send_resp(world: World, steps: Sequence[Step], port: int = 0) -> list[Reply]:
     replies, road = [], steps[0].road
+    port = port or port_of(world, road)
 
     def is_alone(step: Step) -> bool:
         return road.port == "sentinel" or bool(step.traits & ABOUT_CONNECTION) and step.road.wrapper != "script"
@@ -87,11 +120,15 @@ def send_resp(world: World, steps: Sequence[Step], port: int = 0) -> list[Reply]
             while some := list(itertools.islice(group, 1 if alone else WINDOW)):
                 if alone:
                     (connection := log_in(world, road, port)).send(raw(wrapped(world, some[0])))
-                    replies.append(reply_of(read_to_end(connection)))
+                    with awaiting(some[0]):
+                        replies.append(reply_of(read_to_end(connection)))
                     continue
                 asked = [(wrapped(world, step), tidying(world, step)) for step in some]
                 shared.send(raw([words for commands, tidy in asked for words in commands + tidy]))
-                replies += [reply_of([shared.read() for _ in commands + tidy][: len(commands)]) for commands, tidy in asked]
+                for step, (commands, tidy) in zip(some, asked):
+                    with awaiting(step):
+                        reply, tidied = reply_of([shared.read() for _ in commands]), [shared.read() for _ in tidy]
+                    replies.append(unless_untidy(reply, (reply_of([answer]) for answer in tidied if answer.is_error)))
     return replies
 
 
@@ -105,7 +142,7 @@ def send_calls(world: World, steps: Sequence[Step]) -> list[Reply]:
             asked = [[*wrapped(world, step), *tidying(world, step)] for step in group]
             frames = [call_frame(road.port, target, words) for commands in asked for words in commands]
             answers = iter(connection.pipeline(frames, WINDOW if is_ordered and not blocks else 1))
-            replies += [[next(answers) for _ in commands][0] for commands in asked]
+            replies += [unless_untidy(next(answers), [next(answers) for _ in commands[1:]]) for commands in asked]
     return replies
 
 
@@ -193,10 +230,6 @@ SENDERS: dict[str, Sender] = {
 }
 
 
-def passing_refusal(reply: Reply) -> bytes | None:
-    return next((leaf for leaf in reply.leaves if PASSING.match(leaf)), None) if reply.is_refused else None
-
-
 def send(world: World, steps: Sequence[Step]) -> list[Reply]:
     """Sends steps of one port and target. It repeats those that get a passing refusal, and follows MOVED to the world's own nodes."""
     sender = SENDERS[steps[0].road.port]
@@ -204,15 +237,12 @@ def send(world: World, steps: Sequence[Step]) -> list[Reply]:
         replies = sender(world, steps)
 
         def is_served() -> bool:
-            left: dict[int, list[int]] = {}
-            for at, refusal in enumerate(map(passing_refusal, replies)):
-                if refusal:
-                    ports = [node.slots_port for node in world.nodes if refusal.endswith(b":%d" % node.slots_port)]
-                    left.setdefault(ports[0] if ports else 0, []).append(at)
-            for port, indexes in left.items():
-                again = [steps[at] for at in indexes]
-                for at, reply in zip(indexes, send_resp(world, again, port) if port else sender(world, again)):
-                    replies[at] = reply
+            left = [(at, refusal) for at, refusal in enumerate(map(passing_refusal, replies)) if refusal]
+            for at, refusal in left:
+                ports = [node.slots_port for node in world.nodes if refusal.endswith(b":%d" % node.slots_port)]
+                # The ping only puts the step's keys back.
+                again = [replace(steps[at], words=("ping",))] * bool(tidying(world, steps[at])) + [steps[at]]
+                replies[at] = (send_resp(world, again, ports[0]) if ports else sender(world, again))[-1]
             return not left
 
         wait_for("the passing refusals end", is_served, pause_s=0.01)

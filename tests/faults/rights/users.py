@@ -13,8 +13,8 @@ NOWHERE: frozenset[str] = frozenset()
 class User:
     """`reads` and `writes` are places, and hold for the keys that begin with `prefix`.
 
-    `sees` and `changes` name what is no key. `counts` are the figures of the whole node, and `feed` is the feed of the places that he
-    reads. The other names are parts of the dump. `uses` says which of `select`, `transaction` and `script` he may use.
+    `sees` and `changes` name what is no key. `counts` are the figures of the whole node, and `feed` are the changes and backups of the places
+    that he reads. The other names are parts of the dump. `uses` says which of `select`, `transaction` and `script` he may use.
     """
 
     name: str
@@ -35,17 +35,17 @@ class User:
 
 ACME, SHOP, CARTS = frozenset(["acme"]), frozenset(["shop"]), frozenset(["carts"])
 ALL = ("select", "transaction", "script")
-BACKUP = ("counts", "feed", "libraries", "users", "settings")
-SINKS = tuple(f"sinks of {name}" for name in POLICIES)
+BACKUP = ("counts", "feed", "settings")
+NEW = ("new libraries",)
 
 USERS = [
-    User("cart", "~cart:* +@read +@write", EVERYWHERE, EVERYWHERE, "cart:"),
-    User("app", "~cart:* &* +@all -@admin", EVERYWHERE, EVERYWHERE, "cart:", sees=("counts", "libraries"), uses=ALL),
+    User("cart", "~cart:* +@read +@write", EVERYWHERE, EVERYWHERE, "cart:", changes=NEW),
+    User("app", "~cart:* &* +@all -@admin", EVERYWHERE, EVERYWHERE, "cart:", ("counts", "libraries"), NEW, ALL),
     User("reader", "~* +@read", EVERYWHERE, sees=("feed",)),
-    User("writer", "%W~* +@write", writes=EVERYWHERE, changes=("libraries",)),
-    User("acme", "ns:acme ~* &* +@all", ACME, ACME, sees=("counts", "feed"), uses=ALL),
-    User("shop", "ns:shop ~* +@read +@write", SHOP, SHOP, sees=("feed",)),
-    User("team", "databases role:backup ~* +@write +@transaction", DATABASES, DATABASES, sees=BACKUP, changes=("libraries",), uses=ALL),
+    User("writer", "%W~* +@write", writes=EVERYWHERE, changes=("libraries", *NEW)),
+    User("acme", "ns:acme ~* &* +@all", ACME, ACME, sees=("counts", "settings"), uses=ALL),
+    User("shop", "ns:shop ~* +@read +@write", SHOP, SHOP),
+    User("team", "databases role:backup ~* +@write +@transaction", DATABASES, DATABASES, "", (*BACKUP, "libraries"), NEW, ALL),
     User("archiver", "role:backup ns:carts", CARTS, sees=BACKUP, changes=("sinks of carts",), uses=("select", "script")),
     User("monitor", "role:monitor", sees=("counts",)),
 ]

@@ -1,7 +1,7 @@
 """One user's walk through both worlds."""
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 from typing import TypeVar
 
@@ -38,7 +38,8 @@ class Walk:
         self.build()
 
     def both(self, work: Callable[[World], Result]) -> list[Result]:
-        return list(self.threads.map(work, self.worlds))
+        wait(jobs := [self.threads.submit(work, world) for world in self.worlds])
+        return [job.result() for job in jobs]
 
     def build(self) -> None:
         sites = [World.sites(self.nodes) for _ in range(2)]
@@ -69,7 +70,13 @@ class Walk:
         """Sends a batch to both worlds. If it changes guarded data, this finds the steps that do."""
         if not (steps := [step for step in batch if step.row not in self.harmful]):
             return
-        replies = self.both(lambda world: roads.send(world, steps))
+        try:
+            replies = self.both(lambda world: roads.send(world, steps))
+        except roads.SilenceError as silence:
+            self.harmful.add(silence.step.row)
+            self.findings.add("gets no answer", silence.step, f"not within {roads.SILENCE_S} s")
+            self.put_back(["nodes"])
+            return self.send(steps)
         dumps = self.both(lambda world: dump.take(world, self.planted[world.twin]))
         changed = sorted({part for before, after in zip(self.planted, dumps) for part in before.differences(after)})
         harm = [f"changes {part}" for part in changed if part not in ("own keys", *self.user.changes)]

@@ -1,6 +1,5 @@
 """One world: its nodes, its administrator, and all that he plants in it."""
 
-import binascii
 import re
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -11,7 +10,7 @@ from tests.harness.processes import CPUS, PATIENCE_S, free_ports, new_path, wait
 from tests.harness.resp import Connection, encoded
 from tests.ringkv_client import Error
 
-from .data import FILLED_PLACES, FOREIGN, OWN, Words, contents, marker
+from .data import FILLED_PLACES, FOREIGN, OWN, SLOT, Words, contents, marker
 from .native import Native, Reply, call_frame, cells, frame, sinks_of
 from .users import DATABASES, POLICIES, User
 
@@ -116,6 +115,12 @@ class World:
         connection.call(["auth", user, password])
         return connection
 
+    def master_port(self) -> int:
+        """The Redis Cluster port of the node that now serves the keys of the samples."""
+        with closing(self.redis(self.node.slots_port)) as admin:
+            answer = admin.ask(["exists", OWN])
+        return next((node.slots_port for node in self.nodes if answer.raw.endswith(b":%d\r\n" % node.slots_port)), self.node.slots_port)
+
     def keys(self) -> dict[str, list[str]]:
         """The names of the keys in each place."""
         listed = [place for place in (*sorted(DATABASES), *POLICIES) if keeps_order(place)]
@@ -145,7 +150,7 @@ class World:
         self.ids = {name: row["id"] for name, row in client.namespaces().items()}
         client.socket.close()
         self.values |= {f"<id:{name}>": str(number) for name, number in self.ids.items()}
-        self.values |= {"<slot>": str(binascii.crc_hqx(b"c", 0) % 16384), "<epoch>": str(client.server["epoch"])}
+        self.values |= {"<slot>": str(SLOT), "<epoch>": str(client.server["epoch"])}
         self.must(frame("snapshot", name=b"kept"))
         self.call("feed", "on")
         self.call("function", "load", library("mine", "new"))
