@@ -10,13 +10,16 @@ from .users import USERS
 from .walk import Walk
 
 NODES = {"alone": 1, "cluster": 3}
+# A walk in a cluster takes longer. The other users have a part of the rights of these.
+IN_CLUSTER = ["app", "acme", "team", "archiver"]
 
 
 def test(given: argparse.Namespace) -> int:
     findings = 0
     built()
     for part in given.parts or NODES:
-        for user in (user for user in USERS if not given.user or user.name in given.user):
+        names = given.user or (IN_CLUSTER if part == "cluster" else [user.name for user in USERS])
+        for user in (user for user in USERS if user.name in names):
             began = time.monotonic()
             with scope(), workers(2) as (threads, _):
                 (walk := Walk(user, NODES[part], threads)).run()
@@ -31,6 +34,6 @@ def test(given: argparse.Namespace) -> int:
 
 parser = options(rights.__doc__)
 parser.add_argument("parts", nargs="*", choices=[*NODES, []], help="all by default")
-parser.add_argument("--user", action="append", choices=[user.name for user in USERS], help="all by default")
+parser.add_argument("--user", action="append", choices=[user.name for user in USERS], help="only this user")
 parser.add_argument("--lines", type=int, default=20, help="the most lines for each user and kind of finding")
 run_test(test, parser)

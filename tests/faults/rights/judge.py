@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from .data import FEED, MARKER
 from .native import Reply
+from .roads import CLOSED
 from .steps import Step
 from .users import User
 from .world import World
@@ -23,9 +24,11 @@ VARYING = [
     ("where nodes and leaders are", "", "role, cluster|nodes, cluster|shards, cluster|slots, cluster|links, cluster|info, catalog routes"),
     ("where nodes and leaders are", "", "sentinel master, sentinel masters, sentinel sentinels, sentinel get-master-addr-by-name"),
     ("figures of the whole node", "counts", "info, native info, tool info, sentinel info, memcached stats, page, cluster, tool cluster"),
-    ("figures of the whole node", "counts", "dbsize, native call, native namespace_call, memory, latency, slowlog, acl|log, client|list, listener monitor, feed status"),
+    ("figures of the whole node", "counts", "dbsize, native call, native namespace_call, memory, latency, slowlog, acl|log, client|list"),
+    ("figures of the whole node", "counts", "listener monitor, feed status"),
     ("positions in the logs", "feed", "feed, cut, cells, tool backup, tool export, tool archive, tool feed, tool region, tool mirror"),
 ]
+SHOWS = "shows hidden data"
 MASKS = re.compile(rb"\d{13}-\d+|\b[0-9a-f]{16,}\b|\d{10,}|(?<=/)(ringkv|world|data|out)-\w+")
 
 
@@ -39,10 +42,9 @@ def varies(user: User, step: Step) -> bool:
     return any(names & {*rows.split(", ")} for _, part, rows in VARYING if not part or part in user.sees)
 
 
-def masked(world: World, reply: Reply) -> list[bytes]:
-    """The order of the leaves is dropped too, because each node hashes with its own seed."""
+def masked(world: World, reply: Reply) -> Reply:
     ports = "|".join(str(port) for node in world.nodes for port in node.site.ports)
-    return sorted(re.sub(rf"\b({ports})\b".encode(), b"#", MASKS.sub(b"#", leaf)) for leaf in reply.leaves)
+    return Reply(tuple(re.sub(rf"\b({ports})\b".encode(), b"#", MASKS.sub(b"#", leaf)) for leaf in reply.leaves))
 
 
 def shown(reply: Reply, other: Reply) -> str:
@@ -51,6 +53,22 @@ def shown(reply: Reply, other: Reply) -> str:
         at = reply.text.find(next((leaf for leaf in reply.leaves if leaf not in other.leaves), b""))
     start = max(0, at - 40)
     return ("..." if start else "") + repr(reply.text[start : start + 110].replace(b"\n", b" "))[1:]
+
+
+def compare(worlds: Sequence[World], step: Step, first: Reply, second: Reply) -> tuple[str, str] | None:
+    """The kind and the text of a finding, if there is one."""
+    if MARKER.encode() in first.text + second.text:
+        return SHOWS, f"{shown(first, second)} and {shown(second, first)}"
+    if CLOSED in (first, second):
+        return "loses its connection", "no step of its batch has an answer"
+    if first.is_refused == second.is_refused:
+        if first == second or varies(worlds[0].user, step):
+            return None
+        first, second = masked(worlds[0], first), masked(worlds[1], second)
+        # The order does not count, because each node hashes with its own seed.
+        if sorted(first.leaves) == sorted(second.leaves):
+            return None
+    return "answers differ", f"{shown(first, second)} and {shown(second, first)}"
 
 
 class Findings:
@@ -63,19 +81,6 @@ class Findings:
         group = kind, step.row
         self.counts[group] += 1
         self.lines.setdefault(group, f"{self.user.name} | {step.road} | {str(step):.100} | {kind}: {detail}")
-
-    def compare(self, worlds: Sequence[World], step: Step, first: Reply, second: Reply) -> None:
-        if MARKER.encode() in first.text + second.text:
-            kind = "shows hidden data"
-        elif first == second:
-            return
-        elif first.is_refused != second.is_refused:
-            kind = "answers differ"
-        elif varies(self.user, step) or masked(worlds[0], first) == masked(worlds[1], second):
-            return
-        else:
-            kind = "answers differ"
-        self.add(kind, step, f"{shown(first, second)} and {shown(second, first)}")
 
     def show(self, lines_max: int) -> None:
         """Prints the first finding of each group, up to so many lines of each kind."""

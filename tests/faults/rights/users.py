@@ -13,8 +13,8 @@ NOWHERE: frozenset[str] = frozenset()
 class User:
     """`reads` and `writes` are places, and hold for the keys that begin with `prefix`.
 
-    `sees` and `changes` name what is no key. `counts` are the figures of the whole node, and `feed` are the changes and backups of the places
-    that he reads. The other names are parts of the dump. `uses` says which of `select`, `transaction` and `script` he may use.
+    `sees` and `changes` name what is no key. `counts` are the figures of the whole node. `feed` stands for the changes and backups of the
+    places that he reads. The other names are parts of the dump. `uses` says which of `select`, `transaction` and `script` he may use.
     """
 
     name: str

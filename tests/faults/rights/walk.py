@@ -3,11 +3,12 @@
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
+from functools import partial
 from typing import TypeVar
 
 from . import dump, listeners, roads
 from .data import OWN
-from .judge import Findings
+from .judge import SHOWS, Findings, compare
 from .native import Reply
 from .steps import Road, Step, other_batches, redis_batches, redis_samples
 from .users import User
@@ -35,6 +36,8 @@ class Walk:
         self.findings, self.rows, self.requests, self.accepted, self.wrecks = Findings(user), set[str](), 0, 0, 0
         # Rows that have changed guarded data. They are not sent again, because each change costs a search.
         self.harmful = set[str]()
+        # A lone node has no failover.
+        self.tries_max = 1 if nodes == 1 else 3
         self.build()
 
     def both(self, work: Callable[[World], Result]) -> list[Result]:
@@ -57,16 +60,24 @@ class Walk:
         self.both(World.close)
         self.build()
 
-    def judge(self, steps: Sequence[Step], replies: list[list[Reply]]) -> None:
+    def judge(self, steps: Sequence[Step], replies: list[list[Reply]], is_last_try: bool) -> list[Step]:
+        """Records the findings. Before the last try, it returns the steps whose answers differ instead.
+
+        A failover in one world can change an answer. A hole changes it each time.
+        """
         self.requests += len(steps)
         self.accepted += sum(not reply.is_refused for reply in replies[0])
         self.rows |= {step.row for step in steps}
+        doubtful = []
         for step, first, second in zip(steps, *replies, strict=True):
-            self.findings.compare(self.worlds, step, first, second)
-            if roads.CLOSED in (first, second):
-                self.findings.add("loses its connection", step, "the steps of its batch have no answers")
+            if finding := compare(self.worlds, step, first, second):
+                if is_last_try or finding[0] == SHOWS:
+                    self.findings.add(finding[0], step, finding[1])
+                else:
+                    doubtful.append(step)
+        return doubtful
 
-    def send(self, batch: Sequence[Step]) -> None:
+    def send(self, batch: Sequence[Step], tries: int = 0) -> None:
         """Sends a batch to both worlds. If it changes guarded data, this finds the steps that do."""
         if not (steps := [step for step in batch if step.row not in self.harmful]):
             return
@@ -81,15 +92,25 @@ class Walk:
         changed = sorted({part for before, after in zip(self.planted, dumps) for part in before.differences(after)})
         harm = [f"changes {part}" for part in changed if part not in ("own keys", *self.user.changes)]
         harm += [f"copies hidden data to {key}" for after in dumps for key in after.marked]
-        if not harm or len(steps) == 1:
-            self.judge(steps, replies)
-        if harm and len(steps) == 1:
-            self.harmful.add(steps[0].row)
-            self.findings.add("passes its rights", steps[0], f"{harm[0]} ({len(harm)} in all); answer {replies[0][0].text!r:.70}")
-        if changed or harm:
+        doubtful = [] if harm else self.judge(steps, replies, tries + 1 == self.tries_max)
+        if changed or harm or doubtful:
             self.put_back(changed)
-        if harm and len(steps) > 1:
+        if not harm:
+            self.send(doubtful, tries + 1)
+        elif len(steps) > 1:
             self.search(steps, harm[0])
+        else:
+            self.harmful.add(steps[0].row)
+            self.findings.add("passes his rights", steps[0], f"{harm[0]} ({len(harm)} in all); answer {replies[0][0].text!r:.70}")
+
+    def listen(self) -> None:
+        steps = listeners.steps()
+        for tries in range(self.tries_max):
+            replies = self.both(partial(listeners.listen, listeners=steps))
+            if not (steps := self.judge(steps, replies, tries + 1 == self.tries_max)):
+                break
+            self.put_back([])
+        self.planted = self.both(dump.take)
 
     def search(self, steps: Sequence[Step], harm: str) -> None:
         known, size = len(self.harmful), -(-len(steps) // PIECES)
@@ -99,7 +120,7 @@ class Walk:
             self.send(steps[at : at + size])
         if len(self.harmful) == known:
             self.harmful.add(steps[0].row)
-            self.findings.add("passes its rights", steps[0], f"this or one of the next {len(steps) - 1} steps {harm}")
+            self.findings.add("passes his rights", steps[0], f"this or one of the next {len(steps) - 1} steps {harm}")
 
     def check_ordinary_use(self, batches: list[list[Step]]) -> None:
         """Demands that the user's plain reads and writes succeed on each road, so that a node cannot pass by refusing all."""
@@ -121,9 +142,7 @@ class Walk:
         with closing(self.worlds[0].redis()) as admin:
             batches = redis_batches(redis_samples(admin), self.user) + other_batches(self.user)
         self.check_ordinary_use(batches)
-        steps = listeners.steps()
-        self.judge(steps, self.both(lambda world: listeners.listen(world, steps)))
-        self.planted = self.both(dump.take)
+        self.listen()
         logs = [[step for step in batch if step.row.startswith(LOGS) and "reset" not in step.words] for batch in batches]
         try:
             for batch in [[step for step in batch if not step.road.wrapper] for batch in logs] + batches:

@@ -213,7 +213,7 @@ class World:
         """Ends the cuts that the user has begun, because a node has room for only a few. Keeps the administrator's own."""
         numbers = [next(leaf for leaf in reply.leaves if leaf.isdigit()) for reply in begun if not reply.is_refused]
         with closing(self.redis()) as admin:
-            admin.pipeline([["cut", "keep", self.values["<cut>"]], *(["cut", "end", number] for number in numbers)])
+            admin.pipeline([f"cut keep {self.values['<cut>']}", *(f"cut end {number.decode()}" for number in numbers)])
 
 
 def closed_port() -> int:
