@@ -56,8 +56,8 @@ fn rules_allow_what_they_say_and_no_more() {
 #[test]
 fn the_text_of_any_user_makes_the_same_user() {
     let rules = "on off >a <a nopass ~a* %R~a* %W~* %R~* ~ % ~x) allkeys resetkeys &c &* +@all -@all +@read -@string +get -get \
-                 +get|a +client \
-                 -client|id +select|0 ns:a databases everywhere ( ) (+set ~b) role:backup clearselectors + +| #1 maxrequests:2k maxbytes:1MiB";
+                 +get|a +client -client|id +select|0 \
+                 ns:a databases everywhere ( ) (+set ~b) role:backup clearselectors + +| #1 maxrequests:2k maxbytes:1MiB";
     let (words, mut prng): (Vec<_>, _) = (rules.split(' ').collect(), Prng::new(1));
     let users = (0..600).filter_map(|_| user(&(0..6).map(|_| *prng.pick(&words).unwrap()).collect::<Vec<_>>().join(" ")).ok());
     let checked = users.inspect(|first| {

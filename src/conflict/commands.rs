@@ -143,6 +143,11 @@ pub fn named(name: &[u8]) -> Option<&'static Row> {
     ROWS.iter().find(|row| name.eq_ignore_ascii_case(row.name.as_bytes()))
 }
 
+/// The names of all commands of one key.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    ROWS.iter().map(|row| row.name)
+}
+
 /// The sentence that refuses what cannot be merged.
 pub fn needs_order(what: &[u8]) -> String {
     let what = what[..what.len().min(64)].to_ascii_uppercase();

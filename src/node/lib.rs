@@ -420,11 +420,9 @@ fn watch(
     warn: &dyn Fn(&str),
 ) -> Result<i32, Failure> {
     let (plan, cores) = (node.plan, node.config.cores.len());
-    let mut control: Option<ControlHandle> = None;
-    let mut failure: Option<Failure> = None;
+    let (mut control, mut failure): (Option<ControlHandle>, Option<Failure>) = (None, None);
     let mut said = BTreeSet::new();
-    let mut ended = 0;
-    let mut stopping = false;
+    let (mut ended, mut stopping) = (0, false);
     let mut service = Service::of_environment(warn);
     let mut stop = |why: Option<Failure>, failure: &mut Option<Failure>, service: &mut Service| {
         service.stopping();
@@ -437,16 +435,17 @@ fn watch(
             (0..cores).for_each(|core| node.wakers.wake_from_outside(core));
         }
     };
-    let (mut is_full, mut health_log) = (false, HealthLog::default());
-    let mut audit_log = audit::AuditLog::new();
+    let (mut is_full, mut health_log, mut audit_log) = (false, HealthLog::default(), audit::AuditLog::new());
     while ended < cores {
         guard.turn(host::mono(), warn);
         audit_log.turn(plan, false, warn);
         plan.registry.take_warnings().iter().for_each(|line| warn(line));
         resident.turn(host::mono(), &plan.redis.overdraft, warn);
         service.turn(host::mono(), || plan.registry.beats(cores));
-        node.figures.get().iter().for_each(|figures| figures.turn(host::mono()));
-        node.figures.get().iter().for_each(|figures| health_log.look(figures, host::mono(), warn));
+        if let Some(figures) = node.figures.get() {
+            figures.turn(host::mono());
+            health_log.look(figures, host::mono(), warn);
+        }
         if std::mem::replace(&mut is_full, plan.registry.is_full()) != is_full {
             warn(&about_room(&node.config.data, is_full));
         }

@@ -47,6 +47,7 @@ pub use client::rights;
 pub use routing::nearest;
 
 pub use client::Port;
+pub use sentinel::answers::SUBCOMMANDS as SENTINEL_WORDS;
 
 pub use routing::port_choice::first_choice;
 

@@ -170,8 +170,8 @@ def audit() -> None:
             boss.redis("acl", "setuser", f"new{database}", f">{PASSWORD}", database=database)
         boss.redis("feed", "on")
         node.redis().call("acl deluser new0")
-        for words in (["create", "carts", "--strict"], ["create", "plain"], ["alter", "plain", "--ttl", "1h"], ["remove", "plain", "--yes"]):
-            node.tool("ns", *words)
+        for words in ("create carts --strict", "create plain", "alter plain --ttl 1h", "remove plain --yes"):
+            node.tool("ns", *words.split())
         assert attempt(built(), "ns", "create", "carts", "--port", node.port).returncode == 1
         refused = ["set price secret-value"] * 500 + ["flushall", "eval \"return redis.call('get','x')\" 0", f"auth {PASSWORD} x"]
         assert all(answer.is_error for answer in shop.pipeline(refused))

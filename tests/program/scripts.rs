@@ -90,6 +90,8 @@ scripts! {
     failover_of_sentinel_clients: "python3 -m tests.faults.failover_sentinel --short", ["npm"];
     histories_under_faults: "python3 -m tests.faults.histories --short", [ROOT, "ip", "faketime"];
     flipped_bits: "python3 -m tests.faults.heal", [];
+    rights_at_a_lone_node: "python3 -m tests.faults.rights alone", [];
+    rights_in_a_cluster: "python3 -m tests.faults.rights cluster", [];
     limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts reserve", [];
     audit_log: "python3 -m tests.faults.tenants audit", [];
     figures_and_logs: "python3 -m tests.faults.truth", [];

@@ -12,7 +12,7 @@ use ringkv_wire::resp::{Answer, Args};
 
 const NO_SUCH_MASTER: &str = "ERR No such master with that name";
 /// The subcommands that are answered, each with its number of words.
-const SUBCOMMANDS: [(&str, usize); 10] = [
+pub const SUBCOMMANDS: [(&str, usize); 10] = [
     ("get-master-addr-by-name", 3),
     ("masters", 2),
     ("master", 3),

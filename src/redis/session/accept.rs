@@ -1,7 +1,7 @@
 //! How a connection gets its session: from the port, or from another core.
 
 use super::Session;
-use super::limits::keep_reserve_free;
+use super::access::TOO_MANY_CLIENTS;
 use super::messages::stop_listening;
 use super::moving::SessionState;
 use super::output::End;
@@ -16,19 +16,22 @@ use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_keyspace::figures::Count;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::{Letter, Mail};
 use ringkv_runtime::refusals::Reason;
 use ringkv_runtime::tls_acceptor::Dealt;
 use ringkv_wire::resp::RequestReader;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// While a core takes no more connections, one that is to move there looks again after this long.
 const MOVE_PAUSE: Duration = Duration::from_millis(1);
+/// A connection among the reserved ones has so long to log in as an administrator.
+const LOGIN_TIME: Duration = Duration::from_secs(1);
+const GOODBYE_TIME: Duration = Duration::from_millis(100);
 
 const NO_PASSWORD: &str = "DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
                            --redis-password-file";
-pub(super) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
 /// A connection on its way to another core, with what it has sent and nobody has read.
 pub(crate) struct Moved {
@@ -240,4 +243,22 @@ async fn has_room_at(redis: &Redis, conn: &Conn, core: usize) -> bool {
         redis.common.io.sleep(MOVE_PAUSE).await;
     }
     !conn.closed.get() && !redis.common.is_closing()
+}
+
+/// Ends a connection that has come when only the reserve was free, unless it is an administrator's by now.
+async fn keep_reserve_free(redis: Rc<Redis>, client: Weak<Client>) {
+    redis.common.io.sleep(LOGIN_TIME).await;
+    let Some(client) = client.upgrade() else { return };
+    let (user, is_known, port) = {
+        let about = client.about.borrow();
+        (about.user, about.is_known, about.port)
+    };
+    if redis.common.connections.is_in_reserve() && !(is_known && redis.common.grant(user).may_connect()) {
+        redis.common.stats.refusals.add(Reason::Connections);
+        if !matches!(port, Port::Memcached { .. }) {
+            client.push(Receipt::FULFILLED, &mut port.error(TOO_MANY_CLIENTS));
+            redis.common.io.sleep(GOODBYE_TIME).await;
+        }
+        client.end();
+    }
 }

@@ -13,6 +13,8 @@ use ringkv_runtime::grant::{Asker, Grant};
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
+pub(super) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+
 /// The part of a session that authenticates the client and checks its commands against the ACL.
 pub(crate) struct Access {
     redis: Rc<Redis>,
@@ -144,7 +146,7 @@ impl Access {
             self.redis.common.users.note_refused_login(name, from, ("toplevel", &self.line_for_log()), self.redis.common.io.wall_ms());
             "WRONGPASS invalid username-password pair or user is disabled."
         })?;
-        if self.redis.common.grant(user).may_connect() { Ok(user) } else { Err(super::accept::TOO_MANY_CLIENTS) }
+        if self.redis.common.grant(user).may_connect() { Ok(user) } else { Err(TOO_MANY_CLIENTS) }
     }
 
     /// Whether a new client is logged in as `default` without a password.

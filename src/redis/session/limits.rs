@@ -1,18 +1,7 @@
-//! The limits of a session's user: it waits for his turn before each batch of requests, and gives way if only administrators have room.
+//! The limits of a session's user: it waits for his turn before each batch of requests.
 
 use super::Session;
-use super::accept::TOO_MANY_CLIENTS;
-use crate::Redis;
-use crate::client::{Client, Port};
 use ringkv_acl::meter::Use;
-use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_runtime::refusals::Reason;
-use std::rc::{Rc, Weak};
-use std::time::Duration;
-
-/// A connection among the reserved ones has so long to log in as an administrator.
-const LOGIN_TIME: Duration = Duration::from_secs(1);
-const GOODBYE_TIME: Duration = Duration::from_millis(100);
 
 /// What a session has run or received, and has not charged yet.
 #[derive(Default)]
@@ -49,23 +38,5 @@ impl Session {
     /// Whether a run of batches must return to the session's loop after each.
     pub(super) fn is_limited(&self) -> bool {
         self.round.size.commands_max.is_some()
-    }
-}
-
-/// Ends a connection that has come when only the reserve was free, unless it is an administrator's by now.
-pub(super) async fn keep_reserve_free(redis: Rc<Redis>, client: Weak<Client>) {
-    redis.common.io.sleep(LOGIN_TIME).await;
-    let Some(client) = client.upgrade() else { return };
-    let (user, is_known, port) = {
-        let about = client.about.borrow();
-        (about.user, about.is_known, about.port)
-    };
-    if redis.common.connections.is_in_reserve() && !(is_known && redis.common.grant(user).may_connect()) {
-        redis.common.stats.refusals.add(Reason::Connections);
-        if !matches!(port, Port::Memcached { .. }) {
-            client.push(Receipt::FULFILLED, &mut port.error(TOO_MANY_CLIENTS));
-            redis.common.io.sleep(GOODBYE_TIME).await;
-        }
-        client.end();
     }
 }

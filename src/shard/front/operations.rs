@@ -121,3 +121,35 @@ pub(super) fn need_of_cluster(words: &Words) -> Option<Need> {
         Words::Topology | Words::Plan(_) | Words::Change(_) | Words::Lost { .. } | Words::Repair | Words::Rates => OPERATES,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkv_command::table::find;
+    use ringkv_wire::resp::OwnedArgs;
+
+    /// tests/faults/rights sends these lines. The rows of the Redis commands have theirs in redis.txt.
+    #[test]
+    fn the_test_of_rights_has_a_sample_of_each_operation() {
+        let lines = include_str!("../../../tests/vectors/operations.txt").lines();
+        let samples: Vec<&str> = lines.filter_map(|line| Some(line.split_once(" |")?.0)).collect();
+        let tables: [(&str, Vec<&str>); 5] = [
+            ("native", ringkv_wire::command::COMMANDS.iter().map(|row| row.name).collect()),
+            ("catalog", CATALOG.iter().map(|row| row.word).collect()),
+            ("feed", rights::FEED_WORDS.into()),
+            ("conflict", ringkv_conflict::commands::names().filter(|name| find(name.as_bytes()).is_none()).collect()),
+            ("sentinel", ringkv_redis::SENTINEL_WORDS.iter().map(|(word, _)| *word).collect()),
+        ];
+        for name in tables.iter().flat_map(|(table, rows)| rows.iter().map(move |row| format!("{table} {row}"))) {
+            assert!(samples.contains(&name.as_str()), "tests/vectors/operations.txt has no line for {name}");
+        }
+    }
+
+    #[test]
+    fn each_command_of_a_conflict_policy_has_a_rule() {
+        for name in ringkv_conflict::commands::names() {
+            let words: OwnedArgs = [name.as_bytes(), b"key"].into_iter().collect();
+            assert!(ringkv_redis::rights::row_for_rules(words.args()).is_some(), "the gate would let {name} pass");
+        }
+    }
+}
