@@ -65,6 +65,7 @@ pub static ALL_WRITES: Right = right(Places::Selected, Keys::All(WRITE), "the ri
 static COUNT: Right = right(Places::Selected, Keys::Counted, "a pattern for all keys, or +info");
 static NODE_COUNTS: Right = right(Places::Everywhere, Keys::Counted, "a pattern for all keys everywhere, or +info");
 pub static DATABASES: Right = right(Places::Databases, Keys::Named, "");
+static DATABASE_NAMES: Right = right(Places::Databases, Keys::All(0), "a pattern for all keys");
 static SWAP: Right = right(Places::Databases, Keys::All(WRITE), "the right to write all keys");
 static EXPORT: Right = right(Places::Databases, Keys::Exported, "the right to read all keys");
 /// Others run this code with their own rights, in databases and in strict namespaces.
@@ -142,7 +143,7 @@ const fn of_row(row: &CommandSpec) -> &'static Right {
         Dbsize => &COUNT,
         Flushall | Flushdb => &ALL_WRITES,
         Swapdb => &SWAP,
-        Database => &DATABASES,
+        Database => &DATABASE_NAMES,
         Replication if matches!(row.action, ringkv_command::table::Action::Sync) => &EXPORT,
         Replication | Shutdown => &CLUSTER,
         Debug => &CLUSTER_NAMES,
@@ -167,6 +168,7 @@ static RIGHTS: [&Right; TABLE.len() + WORDS.len()] = {
 pub(crate) fn of_command(row: &CommandSpec, args: Args<'_>) -> &'static Right {
     match row.how {
         How::Own(Server::Feed) if FEED_WORDS.iter().any(|word| args.is(1, word)) => &FEED_READER,
+        How::Own(Server::Database) if args.is(1, "map") => &DATABASES,
         How::Own(Server::Cut) if args.is(1, "snapshot") => &SNAPSHOT,
         How::Own(Server::Config) if args.is(1, "set") && args.is(2, "requirepass") => &ADMINISTRATOR,
         // A new library changes no function that others call.

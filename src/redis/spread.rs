@@ -100,7 +100,7 @@ pub fn spread_in_cluster(redis: Rc<Redis>) -> Boxed<'static, ()> {
 }
 
 /// A prefix as one word that means nothing to a shell or to a parser of INFO. Other bytes are written as in a URL.
-pub fn shown(prefix: &[u8]) -> String {
+fn shown(prefix: &[u8]) -> String {
     let show = |byte: &u8| {
         if byte.is_ascii_alphanumeric() || b":._-/*".contains(byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") }
     };
@@ -181,10 +181,5 @@ pub(crate) fn info(redis: &Redis, facts: &Facts, text: &mut String) {
     let map_of = |number| redis.databases.map(volume_of(redis, number));
     for (number, map) in (0..DATABASES).map(|number| (number, map_of(number))).filter(|(_, map)| !map.is_plain()) {
         _ = write!(text, "spread_db{number}:state={},partitions={}\r\n", state_of(&map), map.partitions().len());
-    }
-    for (at, counted) in tally.prefixes.iter().enumerate() {
-        let is_suggested = counted.is_suggested(&map_of(counted.database));
-        let (database, prefix, rule) = (counted.database, shown(&counted.prefix), if is_suggested { "together" } else { "none" });
-        _ = write!(text, "crossing_prefix_{at}:db={database},prefix={prefix},commands={},suggestion={rule}\r\n", counted.commands);
     }
 }

@@ -55,26 +55,17 @@ pub(super) fn spread(report: &Report) -> Table {
             None => format!("Database {number} is spread over {partitions} partitions. "),
         };
     }
-    let sums = |metric| {
-        let mut sums = BTreeMap::<(&str, &str), f64>::new();
-        for ((number, count), (prefix, _)) in report.by_label(metric, "database").zip(report.by_label(metric, "prefix")) {
-            *sums.entry((number, prefix)).or_default() += count;
-        }
-        sums
-    };
-    let suggested = sums("together_suggested");
-    let row = |((number, prefix), commands): ((&str, &str), f64)| {
-        let rule = suggested.contains_key(&(number, prefix)).then(|| Cell::plain(format!("ringkv database together {number} '{prefix}'")));
-        let prefix = if prefix.is_empty() { Cell::dim("none in common") } else { Cell::plain(prefix) };
-        vec![Cell::plain(number), prefix, Cell::plain(whole(commands)), rule.unwrap_or_else(|| Cell::dim("–"))]
-    };
-    let rows = sums("crossing_commands_total").into_iter().filter(|_| !note.is_empty()).map(row).collect();
-    Table {
-        title: "Spread databases",
-        note,
-        heads: &["database", "prefix of the keys", "commands over several partitions", "suggested rule"],
-        rows,
+    let mut sums = BTreeMap::<&str, f64>::new();
+    for (number, count) in report.by_label("crossing_commands_total", "database").filter(|_| !note.is_empty()) {
+        *sums.entry(number).or_default() += count;
     }
+    let row = |(number, commands): (&str, f64)| {
+        let is_suggested = report.by_label("together_suggested", "database").any(|(suggested, _)| suggested == number);
+        let advice = if is_suggested { Cell::plain(format!("see ringkv database show {number}")) } else { Cell::dim("–") };
+        vec![Cell::plain(number), Cell::plain(whole(commands)), advice]
+    };
+    let rows = sums.into_iter().map(row).collect();
+    Table { title: "Spread databases", note, heads: &["database", "commands over several partitions", "suggested rule"], rows }
 }
 
 #[cfg(test)]

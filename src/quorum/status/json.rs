@@ -1,4 +1,4 @@
-//! The reports as JSON. Scripts rely on these fields (`docs/reference/cli.md`): add new ones, and change none.
+//! The reports as JSON. Scripts rely on these fields (`docs/reference/reports.md`): add new ones, and change none.
 
 use super::facts::Facts;
 use ringkv_cluster::plan::{NodePlan, Plan};

@@ -9,7 +9,6 @@ use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
 use ringkv_keyspace::figures::Count;
 use ringkv_peers::routing::RoutingTable;
-use ringkv_redis::spread::shown;
 use ringkv_runtime::{refusals, stats};
 use std::collections::BTreeMap;
 
@@ -31,8 +30,8 @@ static RETIRED: [Meaning; 2] = [
 ];
 static PARTITIONS: Meaning = gauge("database_partitions", "Partitions of a spread database.");
 static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a database have moved, from 0 to 1, while they do.");
-static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions, by the common prefix of their keys.");
-static SUGGESTED: Meaning = gauge("together_suggested", "1 for a prefix whose scripts or transactions often cross partitions.");
+static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions.");
+static SUGGESTED: Meaning = gauge("together_suggested", "1 if `ringkv database show` suggests a rule for the database.");
 static CONFLICTS: Meaning = counter("crossing_conflicts_total", "Tries of crossing commands that gave way to an older command.");
 static FETCHES: Meaning = counter("crossing_fetches_total", "Round trips of crossing commands for values of other cores or nodes.");
 static FETCHED: Meaning = counter("crossing_fetched_bytes_total", "Bytes of the values that those round trips have brought.");
@@ -93,10 +92,15 @@ fn report_spread(shard: &Shard, report: &mut Report) {
             report.number(&MOVED, &labels, map.progress_percent() / 100.0);
         }
     }
-    for counted in &crossing.tally.borrow().prefixes {
-        let labels = [("database", &*counted.database.to_string()), ("prefix", &shown(&counted.prefix))];
-        report.count(&CROSSINGS, &labels, counted.commands);
-        if map_of(counted.database).is_some_and(|map| counted.is_suggested(&map)) {
+    // A prefix is part of a key's name, so only DATABASE SHOW has it.
+    for number in 0..DATABASES {
+        let (tally, name) = (crossing.tally.borrow(), number.to_string());
+        let labels = [("database", name.as_str())];
+        let prefixes = || tally.prefixes.iter().filter(|counted| counted.database == number);
+        if prefixes().next().is_some() {
+            report.count(&CROSSINGS, &labels, prefixes().map(|counted| counted.commands).sum());
+        }
+        if map_of(number).is_some_and(|map| prefixes().any(|counted| counted.is_suggested(&map))) {
             report.count(&SUGGESTED, &labels, 1);
         }
     }
