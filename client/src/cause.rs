@@ -31,10 +31,12 @@ pub enum Cause {
     WrongType,
     /// The error's text says why.
     Other,
+    /// The namespace has reached its limit of size. Reads and deletes go on.
+    SizeLimit,
 }
 
 /// How errors of Redis begin.
-const BEGINNINGS: [(&str, Cause); 18] = [
+const BEGINNINGS: [(&str, Cause); 19] = [
     ("UNKNOWN ", Cause::Unknown),
     ("CLUSTERDOWN ", Cause::Unavailable),
     ("NOREPLICAS ", Cause::Unavailable),
@@ -52,6 +54,7 @@ const BEGINNINGS: [(&str, Cause); 18] = [
     ("ERR the command or transaction writes more", Cause::TooLarge),
     ("ERR a command over several partitions", Cause::TooLarge),
     ("OOM command not allowed: the disk is full", Cause::DiskFull),
+    ("OOM size limit reached: ", Cause::SizeLimit),
     ("WRONGTYPE ", Cause::WrongType),
 ];
 

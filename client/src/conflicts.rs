@@ -1,12 +1,17 @@
 //! Namespaces with a conflict policy, for both clients: siblings and their contexts, policies and merge functions.
 
 use super::answer::ClientError;
+use super::cause::Cause;
 use super::convert::FromData;
 use super::data::{self, Data, Field};
 use super::request::{NEVER, NamespaceOptions, ms};
 use ringkv_wire::call::TTL_COVERS_ALL;
 use ringkv_wire::command::{Command, Compression, ErrorCode, FEATURE_POLICIES, FEATURE_TTL_COVERS_ALL, LevelsAsked};
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// What the catalog of an older node answers to a later word.
+const UNKNOWN_WORDS: &str = "the catalog does not know these words";
 
 /// What a read of a key has seen. It is text, so it can go into a form or a header. The default has seen nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -164,6 +169,31 @@ macro_rules! methods {
             /// Lets a namespace with a conflict policy stand behind a database of the Redis port, or behind none.
             pub $($async)? fn set_redis_database(self: $this, namespace: &str, database: Option<u8>) -> Result<(), ClientError> {
                 self.command(catalog(&["database", namespace, &number(database)]))$($wait)*?.to()
+            }
+
+            /// Limits one copy of a namespace's live keys and values to so many bytes. `None` or 0 removes the limit. Past it, writes
+            /// fail with [`Cause::SizeLimit`], and reads and deletes go on.
+            pub $($async)? fn set_max_size(self: $this, namespace: &str, bytes: Option<u64>) -> Result<(), ClientError> {
+                match self.command(catalog(&["max-size", namespace, &bytes.unwrap_or(0).to_string()]))$($wait)* {
+                    Err(ClientError::Failed { code: ErrorCode::BadRequest, message }) if message == UNKNOWN_WORDS => {
+                        let message = "a size limit needs release 0.1.16 on all nodes; finish the upgrade first".to_owned();
+                        Err(ClientError::Failed { code: ErrorCode::Failed, message })
+                    }
+                    answer => answer?.to(),
+                }
+            }
+
+            /// The namespaces that have a limit of size, each with its bytes.
+            pub $($async)? fn max_sizes(self: $this) -> Result<BTreeMap<String, u64>, ClientError> {
+                if self.server().features & FEATURE_POLICIES == 0 {
+                    return Ok(BTreeMap::new());
+                }
+                match self.command(catalog(&["max-sizes"]))$($wait)* {
+                    // An older node has answered, so the cluster has no limits. It takes unknown words for those of an administrator.
+                    Err(error) if error.why() == Cause::Unauthorized => Ok(BTreeMap::new()),
+                    Err(ClientError::Failed { code: ErrorCode::BadRequest, .. }) => Ok(BTreeMap::new()),
+                    answer => answer?.to(),
+                }
             }
 
             /// Removes a namespace with all its keys. The nodes free their disks in the background.

@@ -305,6 +305,11 @@ pub trait Keyspace {
         false
     }
 
+    /// The error of a strict namespace that `is_full`. No script gets past that limit.
+    fn size_refusal(&self) -> Option<String> {
+        None
+    }
+
     /// Records a key for the next `load`.
     fn want(&mut self, _space: Space, _key: Vec<u8>) {}
 
@@ -915,6 +920,11 @@ impl<'a> Db<'a> {
     /// See `Keyspace::is_full`.
     pub fn is_full(&self) -> bool {
         self.keys.is_full()
+    }
+
+    /// See `Keyspace::size_refusal`.
+    pub fn size_refusal(&self) -> Option<String> {
+        self.keys.size_refusal()
     }
 
     pub fn want_libraries(&mut self) {

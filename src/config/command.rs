@@ -8,6 +8,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, FromArgMatches, Parser, Subcommand};
 use export::ExportFlags;
+use namespace::namespaces;
 use ringkv_base::limits::{CORES_MAX, DATABASES, NODES_MAX, RF_MAX, VNODES_DEFAULT};
 use ringkv_base::record::Version;
 use ringkv_wire::command::{Compression, Condition, LevelsAsked};
@@ -26,6 +27,7 @@ mod from_redis;
 pub(crate) mod help;
 mod mirror;
 pub mod moment;
+mod namespace;
 mod region;
 
 /// What the process is to do.
@@ -175,6 +177,12 @@ pub enum Word {
     Info,
     Namespaces(Namespaces),
     Conflicts(Conflicts),
+    /// Sets the limit of size of a namespace; 0 removes it. The word `first` makes or changes that namespace.
+    MaxSize {
+        name: String,
+        bytes: u64,
+        first: Option<Box<Word>>,
+    },
     Snapshot {
         name: String,
         flags: SnapshotFlags,
@@ -708,6 +716,9 @@ enum NsVerb {
         /// Show it to Redis clients as this database
         #[arg(long, value_name = "N", value_parser = database_number(), requires = "on_conflict")]
         redis_database: Option<u8>,
+        /// Refuse writes once one copy of its live keys and values has this size, such as 10GiB
+        #[arg(long, value_name = "SIZE", value_parser = parse::max_size)]
+        max_size: Option<u64>,
         #[command(flatten)]
         target: TargetFlags,
     },
@@ -736,7 +747,7 @@ enum NsVerb {
         #[arg(long, value_parser = ttl_or_none)]
         ttl: Option<TtlChange>,
         /// Copies of each key: 1, 3 or 5. They are made while clients work
-        #[arg(long, value_name = "N", conflicts_with_all = ["ttl", "durability", "compression", "levels", "redis_database"])]
+        #[arg(long, value_name = "N", conflicts_with_all = ["ttl", "durability", "compression", "levels", "redis_database", "max_size"])]
         replicas: Option<u8>,
         /// Show a namespace with a conflict policy to Redis clients as this database; `none` ends that
         #[arg(long, value_name = "N", conflicts_with_all = ["ttl", "durability", "compression", "levels"])]
@@ -750,6 +761,9 @@ enum NsVerb {
         /// Consistency level of requests without --level
         #[arg(long = "default-level", value_name = "LEVEL")]
         levels: Option<LevelsAsked>,
+        /// Refuse writes once one copy of its live keys and values has this size, such as 10GiB; `none` removes the limit
+        #[arg(long, value_name = "SIZE", value_parser = parse::max_size)]
+        max_size: Option<u64>,
         #[command(flatten)]
         target: TargetFlags,
     },
@@ -893,46 +907,6 @@ fn input(value: OsString, is_literal: bool) -> Result<Input, Refusal> {
         }
         _ => Input::Bytes(bytes),
     })
-}
-
-fn namespaces(verb: NsVerb, json: &mut bool) -> Result<(TargetFlags, Word), Refusal> {
-    let (target, word) = match verb {
-        NsVerb::Remove { yes: false, .. } => {
-            return Err(Refusal::config("ns remove deletes all keys of the namespace for good; add --yes"));
-        }
-        NsVerb::Remove { name, target, .. } => (target, Namespaces::Remove { name }),
-        NsVerb::Empty { yes: false, .. } => return Err(Refusal::config("ns empty deletes all keys of the namespace for good; add --yes")),
-        NsVerb::Empty { name, target, .. } => (target, Namespaces::Empty { name }),
-        NsVerb::Alter { name, replicas: Some(_), .. } if name.is_empty() || name.contains(char::is_whitespace) => {
-            return Err(Refusal::config("the name of a namespace is one word"));
-        }
-        NsVerb::Alter { name, replicas: Some(replicas), target, .. } => {
-            return Ok((target, Word::Cluster { words: format!("replicas {replicas} {name}") }));
-        }
-        NsVerb::List(target) => (target.split(json), Namespaces::List),
-        NsVerb::Create { name, ttl, durability, compression, levels, replicas, on_conflict, strict, redis_database, target } => {
-            let namespace = Namespaces::Create { name, ttl, durability, compression, levels: levels.unwrap_or_default(), replicas };
-            let Some(policy) = on_conflict.or(strict.then(|| "strict".to_owned())) else {
-                return Ok((target, Word::Namespaces(namespace)));
-            };
-            return Ok((target, Word::Conflicts(Conflicts::Create { namespace, policy, redis_database })));
-        }
-        NsVerb::Alter { name, redis_database: Some(text), target, .. } => {
-            let number = (text != "none").then(|| text.parse()).transpose();
-            let number = number.map_err(|_| Refusal::config("redis-database is a number from 0 to 15, or none"))?;
-            return Ok((target, Word::Conflicts(Conflicts::Database { name, number })));
-        }
-        NsVerb::Alter { ttl: None, durability: None, compression: None, levels: None, .. } => {
-            return Err(Refusal::config(
-                "ns alter changes nothing without --ttl, --replicas, --durability, --compression or --default-level",
-            ));
-        }
-        NsVerb::Alter { name, ttl, durability, compression, levels, target, .. } => {
-            let (ttl, levels) = (ttl.map(|change| change.0), levels.unwrap_or_default());
-            (target, Namespaces::Alter { name, ttl, durability, compression, levels })
-        }
-    };
-    Ok((target, Word::Namespaces(word)))
 }
 
 /// One sentence out of clap's page; its page as it is when help was asked for.

@@ -71,6 +71,15 @@ pub(crate) fn size(text: &str) -> Result<Size, String> {
     Ok(Size::Bytes((number * (1u64 << shift) as f64) as u64))
 }
 
+/// The limit of size of a namespace in bytes. It is 0 for `none`.
+pub(crate) fn max_size(text: &str) -> Result<u64, String> {
+    match size(text) {
+        _ if text == "none" => Ok(0),
+        Ok(Size::Bytes(bytes @ 1..)) if i64::try_from(bytes).is_ok() => Ok(bytes),
+        _ => Err(format!("`{text}` is no size limit; write 512MiB, 10GiB or none")),
+    }
+}
+
 /// A path in which a leading `~` is the home folder, also where no shell has seen it.
 ///
 /// # Errors

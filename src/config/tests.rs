@@ -322,6 +322,11 @@ fn the_shell_clients_words_are_understood() {
     assert_eq!(word("ns create x --default-level one,2").word, Word::Namespaces(fast));
     let fast = Namespaces::Alter { name: "x".into(), ttl: None, durability: None, compression: None, levels };
     assert_eq!(word("ns alter x --default-level one,2").word, Word::Namespaces(fast));
+    let limited =
+        |bytes, first: Option<&str>| Word::MaxSize { name: "x".into(), bytes, first: first.map(|line| Box::new(word(line).word)) };
+    assert_eq!(word("ns alter x --max-size none").word, limited(0, None));
+    assert_eq!(word("ns alter x --max-size 1.5GiB --ttl 1s").word, limited(3 << 29, Some("ns alter x --ttl 1s")));
+    assert_eq!(word("ns create x --strict --max-size 1M").word, limited(1 << 20, Some("ns create x --strict")));
     let (mine, other) = (word("get k --level one"), word("ns alter x --default-level all --level one"));
     assert_eq!((mine.target.level, other.target.level), (Some(LevelsAsked::both(Level::One)), Some(LevelsAsked::both(Level::One))));
     assert_eq!(run("verify d", &[]), Ok(Command::Verify("d".into(), Default::default())));

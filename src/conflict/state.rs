@@ -141,6 +141,18 @@ pub(super) struct OlderDeadline {
     reset_ms: WallMs,
 }
 
+/// What clients can read of some items of a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LiveSize {
+    /// Of their names and values. All siblings count.
+    pub bytes: usize,
+    /// Some of it will expire.
+    pub expires: bool,
+}
+
+/// Items that `State::live_size` looks at in one call.
+const MEASURED_ITEMS_MAX: usize = 256;
+
 /// See the module. Call `settle` before reading.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
@@ -276,6 +288,31 @@ impl State {
     /// About the memory that it takes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Measures some items from the hash `from` on, and returns the hash to go on at. The size is `None` if all of them are removed or
+    /// expired.
+    pub fn live_size(&mut self, from: u64, now_ms: WallMs) -> (Option<LiveSize>, Option<u64>) {
+        self.settle(now_ms);
+        let (horizon, mut size) = (self.horizon(now_ms), None);
+        let expires = self.expiry.deadline_ms != 0 || self.expiry.older.is_some();
+        for (seen, (name, packed)) in self.live_from(from).enumerate() {
+            if seen >= MEASURED_ITEMS_MAX && name.hash > from {
+                return (size, Some(name.hash));
+            }
+            for (at, entry) in packed.item().entries().filter(|entry| horizon.shows(entry)).enumerate() {
+                let size = size.get_or_insert(LiveSize { bytes: 0, expires });
+                size.bytes += if at == 0 { name.bytes.len() } else { 0 };
+                match entry.payload {
+                    Payload::Value { bytes, deadline_ms } => {
+                        size.bytes += bytes.len();
+                        size.expires |= deadline_ms != 0;
+                    }
+                    _ => size.bytes += size_of::<i64>(),
+                }
+            }
+        }
+        (size, None)
     }
 
     /// Items, the removed ones among them.

@@ -163,6 +163,7 @@ impl Supervisor {
             redis_port: node.redis_port.load(Ordering::Relaxed).into(),
             port: node.port.load(Ordering::Relaxed).into(),
             strict_memory: node.strict_memory,
+            has_census: node.has_census,
             ..Plan::of_replica(node.data.join(folder_of(group)), node.listen, *memory_bytes, engine)
         };
         plan.registry.set_memory_limit_bytes(node.registry.memory_limit_bytes());

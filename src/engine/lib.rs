@@ -42,7 +42,7 @@ pub use compaction::pick;
 pub use folder::{live_files, recover};
 pub use memory::{budget, cache, cell_cache, memtable};
 pub use offline::{at_rest, inspect, salvage, verify_folder};
-pub use space::{spool, usage};
+pub use space::{range_sample, spool, usage};
 pub use store::{bulk, fields as store_fields, marks as store_marks, repair as store_repair, scan as store_scan, warm};
 pub use table::{block, filter};
 pub use wal::{log, replay as wal_replay, segments as wal_segments};

@@ -190,7 +190,7 @@ pub(super) struct Mems {
 
 impl Mems {
     /// Oldest first.
-    pub(super) fn all(&self) -> impl Iterator<Item = &Memtable> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Memtable> {
         self.sealed.iter().map(|sealed| &*sealed.table).chain([&self.active])
     }
 

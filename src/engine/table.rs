@@ -258,6 +258,12 @@ impl Table {
         Ok(self.locate(place)?.map_or(self.footer.volatile, |block| block.offset))
     }
 
+    /// The bytes of the file that the block has which would hold `place`. Errors: as `offset_of`.
+    pub(crate) fn block_at(&self, place: &[u8]) -> Result<std::ops::Range<u64>, EngineError> {
+        let end = self.footer.volatile;
+        Ok(self.locate(place)?.map_or(end..end, |block| block.offset..block.offset + u64::from(block.bytes)))
+    }
+
     pub(super) fn locate(&self, place: &[u8]) -> Result<Option<BlockRef>, EngineError> {
         self.index.find(place).map_err(|what| self.corrupt(self.footer.index, what))
     }

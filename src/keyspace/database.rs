@@ -99,7 +99,7 @@ impl DatabasePart {
             vnode: partition.into(),
             watchers: Watchers::new(seed),
             turns: Rc::new(Turns::new(seed)),
-            room: Room::new(core_bytes, !is_strict(volume)),
+            room: Room::new(core_bytes, !is_strict(volume), shared.common.node.redis().strict.max_bytes(volume).clone()),
             reads: RefCell::default(),
             fields: Due::default(),
             ends: Due::default(),
@@ -118,8 +118,8 @@ impl DatabasePart {
         self.vnode == vnode_of_volume(self.volume, self.vnodes)
     }
 
-    /// Whether it is a strict namespace. That has no size limit, and each write stores its keys whole, durably and with a new version. So a
-    /// follower can read it from its engine alone (`reading`).
+    /// Whether it is a strict namespace. `maxmemory` does not hold for it, and each write stores its keys whole, durably and with a new
+    /// version. So a follower can read it from its engine alone (`reading`).
     #[inline]
     pub fn is_strict(&self) -> bool {
         is_strict(self.volume)

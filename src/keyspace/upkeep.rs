@@ -41,6 +41,10 @@ async fn keep_freeing(databases: Rc<Databases>) {
     while !common.is_ending() {
         common.io.tick(LOOK_EVERY).await;
         databases.numbered().filter(|database| database.has(Space::Keys)).for_each(DatabasePart::keep_room);
+        for database in databases.all().filter(|database| database.is_strict()) {
+            // A strict namespace whose limit was removed stops measuring its writes.
+            if database.limit().bytes_max == 0 { database.room.limit_to(databases.shared.limit.get()) } else { database.keep_room() }
+        }
         let (engine, expired) = (&common.engine, common.engine.expired());
         if engine.has_journal() && expired > told {
             // A follower's clock stands at the newest write. A tombstone is a write that a full disk takes, too.

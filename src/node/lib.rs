@@ -314,6 +314,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             spread: config.spread.clone(),
             merging: Arc::default(),
             strict: Arc::default(),
+            sizes: Arc::default(),
             users,
             listen: config.redis,
             is_protected: password.is_none() && !config.insecure,

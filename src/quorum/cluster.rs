@@ -165,6 +165,10 @@ impl Cluster {
         self.topology.borrow().clone()
     }
 
+    pub fn node_count(&self) -> usize {
+        self.topology.borrow().nodes().len()
+    }
+
     /// For requests: `topology` changes a reference count that all cores share.
     pub(crate) fn borrow_topology(&self) -> Ref<'_, Topology> {
         Ref::map(self.topology.borrow(), Arc::as_ref)

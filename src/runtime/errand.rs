@@ -43,6 +43,8 @@ pub enum Errand<'a> {
     Cells { question: &'a [u8] },
     /// Charge what users with limits have used at the sender (`ringkv_quorum::usage`).
     Usage { report: &'a [u8] },
+    /// Take this `sizes::SizeReport`, and reply with the node's own. It is sent from `TENANTS_VERSION` on.
+    Sizes { report: &'a [u8] },
 }
 
 impl Errand<'_> {
@@ -60,6 +62,7 @@ impl Errand<'_> {
             Errand::Mend { question } => [&[12], question].concat(),
             Errand::Cells { question } => [&[13], question].concat(),
             Errand::Usage { report } => [&[14], report].concat(),
+            Errand::Sizes { report } => [&[15], report].concat(),
             Errand::List { question } => [&[10], question].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
@@ -89,6 +92,7 @@ impl Errand<'_> {
             12 => Errand::Mend { question: reader.rest() },
             13 => Errand::Cells { question: reader.rest() },
             14 => Errand::Usage { report: reader.rest() },
+            15 => Errand::Sizes { report: reader.rest() },
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

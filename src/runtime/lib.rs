@@ -20,6 +20,7 @@ pub mod plan;
 pub mod pressure;
 pub mod refusals;
 pub mod replies;
+pub mod sizes;
 pub mod stats;
 pub mod strict;
 mod throttle;
@@ -86,6 +87,8 @@ pub struct Common {
     pub groups: OnceCell<Weak<dyn OtherGroups>>,
     core: u16,
     namespaces: RefCell<Arc<NamespaceTable>>,
+    /// By the last byte of an id: whether a quorum namespace with such an id has a limit of size.
+    limited: [Cell<bool>; 1 << u8::BITS],
     /// Of the table as it is stored; core 0 alone keeps it.
     pub namespaces_version: Cell<Version>,
     /// Epoch of the topology in use; 0: the node is alone.
@@ -118,6 +121,7 @@ impl Common {
             core: if node.cores == 1 { 0 } else { io.core() as u16 },
             namespaces: RefCell::new(Arc::new(NamespaceTable::fresh(node.durability()))),
             node: Rc::new(node),
+            limited: [const { Cell::new(false) }; 1 << u8::BITS],
             namespaces_version: Cell::new(Version::ZERO),
             epoch: Cell::new(0),
             ahead: Cell::default(),
@@ -272,6 +276,21 @@ impl Common {
         id > NAMESPACE_DEFAULT && self.namespaces.borrow().get(id).is_some_and(|row| row.policy == Policy::Strict)
     }
 
+    /// False if `quorum_max_bytes` is `None`. Each request asks this.
+    #[inline(always)]
+    pub fn may_have_limit(&self, id: u32) -> bool {
+        self.limited[usize::from(id as u8)].get()
+    }
+
+    /// The limit of size of a namespace that is not strict.
+    pub fn quorum_max_bytes(&self, id: u32) -> Option<u64> {
+        self.namespaces.borrow().max_bytes(id).filter(|_| !self.is_strict(id))
+    }
+
+    pub fn has_quorum_limits(&self) -> bool {
+        self.limited.iter().any(Cell::get)
+    }
+
     /// When a write of the namespace is acknowledged; the system's own are always on disk first.
     #[inline]
     pub fn namespace_durability(&self, id: u32) -> Option<Durability> {
@@ -298,6 +317,10 @@ impl Common {
         let with_sink = |kind| table.rows().iter().filter(|row| row.has_sink(kind)).map(|row| row.id).collect();
         self.engine.set_unforgotten(with_sink(SinkKind::Loader));
         self.engine.set_linked(with_sink(SinkKind::Region));
+        self.limited.iter().for_each(|is_limited| is_limited.set(false));
+        for row in table.rows().iter().filter(|row| row.policy != Policy::Strict && table.max_bytes(row.id).is_some()) {
+            self.limited[usize::from(row.id as u8)].set(true);
+        }
         *self.namespaces.borrow_mut() = table;
     }
 

@@ -15,6 +15,7 @@
 //! - 8: after those, the choice of the Redis Cluster port: a namespace's name (bytes), empty for database 0.
 //! - 9: at each row's end, whether its default time to live covers all types (u8). A u8 before the choice says whether there is one.
 //! - 10: after that, whether the row has ties (u8), and those as `ringkv_regions::ties` writes them.
+//! - 11: after that, the row's limit of size in bytes (varint, 0: none).
 
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
@@ -91,6 +92,8 @@ pub struct NamespaceTable {
     port_choice: Option<PortChoice>,
     /// The strict namespaces whose default time to live covers all types. In the others it covers only puts.
     ttl_covers_all: BTreeSet<NamespaceId>,
+    /// The limits of size. None is 0.
+    max_bytes: BTreeMap<NamespaceId, u64>,
 }
 
 /// What the port for Redis Cluster clients shows on a node whose flags do not say it.
@@ -158,6 +161,8 @@ const ROW_FORMAT_PORT: u64 = 8;
 const ROW_FORMAT_TTL: u64 = 9;
 /// Rows also end with their ties. Written only if one has some.
 const ROW_FORMAT_TIES: u64 = 10;
+/// Rows also end with their limit of size. Written only if one has a limit.
+const ROW_FORMAT_SIZES: u64 = 11;
 const DEFAULT_NAME: &str = "default";
 pub const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
 const NO_DATABASE: u8 = u8::MAX;
@@ -172,8 +177,8 @@ impl NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, DEFAULT_NAME.to_owned(), Compression::None, LevelsAsked::default());
         let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
         let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None, ties: None };
-        let (functions, removed, ttl_covers_all) = Default::default();
-        NamespaceTable { rows: vec![row], functions, is_converted: false, removed, port_choice: None, ttl_covers_all }
+        let (functions, removed, ttl_covers_all, max_bytes) = Default::default();
+        NamespaceTable { rows: vec![row], functions, is_converted: false, removed, port_choice: None, ttl_covers_all, max_bytes }
     }
 
     pub fn rows(&self) -> &[Namespace] {
@@ -203,7 +208,9 @@ impl NamespaceTable {
         let mut table = self.converted();
         if let Some(replicas) = anew {
             table.remove(&row);
+            let max_bytes = self.max_bytes(row.id);
             (row.id, row.replicas) = (self.next_id()?, replicas);
+            table.max_bytes.extend(max_bytes.map(|max_bytes| (row.id, max_bytes)));
         }
         table.rows.retain(|other| other.id != row.id);
         table.rows.insert(table.rows.partition_point(|other| other.id < row.id), row);
@@ -293,6 +300,23 @@ impl NamespaceTable {
 
     pub fn ttl_covers_all(&self, id: NamespaceId) -> bool {
         self.ttl_covers_all.contains(&id)
+    }
+
+    /// The table in which a namespace has this limit of size, or with 0 none.
+    pub fn with_max_bytes(&self, name: &str, max_bytes: u64) -> Result<NamespaceTable, NamespaceError> {
+        let id = self.by_name(name).ok_or(NamespaceError::Missing)?.id;
+        if self.is_paused() {
+            return Err(NamespaceError::Refused(PAUSED));
+        }
+        let mut table = if max_bytes > 0 { self.converted() } else { self.clone() };
+        table.max_bytes.remove(&id);
+        table.max_bytes.extend((max_bytes > 0).then_some((id, max_bytes)));
+        Ok(table)
+    }
+
+    /// The limit on one copy of a namespace's live keys and values.
+    pub fn max_bytes(&self, id: NamespaceId) -> Option<u64> {
+        self.max_bytes.get(&id).copied()
     }
 
     /// The table in which a namespace stands behind a number of the Redis port, or behind none.
@@ -406,6 +430,7 @@ impl NamespaceTable {
         let last_id = self.last_id();
         self.rows.retain(|other| other.id != row.id);
         self.ttl_covers_all.remove(&row.id);
+        self.max_bytes.remove(&row.id);
         self.removed.insert(row.id, row.policy == Policy::Strict);
         self.removed.retain(|id, is_strict| *is_strict || *id < LATER_NAMESPACE_FIRST || *id == last_id);
     }
@@ -440,6 +465,7 @@ impl NamespaceTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if !self.max_bytes.is_empty() => ROW_FORMAT_SIZES,
             _ if self.rows.iter().any(|row| row.ties.is_some()) => ROW_FORMAT_TIES,
             _ if !self.ttl_covers_all.is_empty() => ROW_FORMAT_TTL,
             _ if self.port_choice.is_some() => ROW_FORMAT_PORT,
@@ -475,6 +501,9 @@ impl NamespaceTable {
             if format >= ROW_FORMAT_TIES {
                 row.ties.as_deref().cloned().put(&mut out);
             }
+            if format >= ROW_FORMAT_SIZES {
+                put_varint(&mut out, self.max_bytes(row.id).unwrap_or(0));
+            }
         }
         if format >= ROW_FORMAT_REMOVED {
             put_varint(&mut out, self.removed.len() as u64);
@@ -497,14 +526,14 @@ impl NamespaceTable {
     pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_TIES).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_SIZES).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
         if count > NAMESPACES_MAX as u64 {
             return Err(Malformed("too many namespaces"));
         }
-        let (mut rows, mut ttl_covers_all) = (Vec::new(), BTreeSet::new());
+        let (mut rows, mut ttl_covers_all, mut max_bytes) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
         for _ in 0..count {
             let id = read_id(&mut reader)?;
             let name = std::str::from_utf8(reader.bytes()?).map_err(|_| Malformed("namespace name"))?.to_owned();
@@ -532,6 +561,7 @@ impl NamespaceTable {
             }
             ttl_covers_all.extend((format >= ROW_FORMAT_TTL && reader.u8()? != 0).then_some(id));
             let ties = if format >= ROW_FORMAT_TIES { Option::<Ties>::read(&mut reader)?.map(Arc::new) } else { None };
+            max_bytes.extend(Some((id, if format >= ROW_FORMAT_SIZES { reader.varint()? } else { 0 })).filter(|(_, bytes)| *bytes > 0));
             rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database, ties });
         }
         let mut removed = BTreeMap::new();
@@ -549,7 +579,15 @@ impl NamespaceTable {
             functions.insert(String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
         }
         reader.end()?;
-        Ok(NamespaceTable { rows, functions, removed, port_choice, ttl_covers_all, is_converted: format >= ROW_FORMAT_CONVERTED })
+        Ok(NamespaceTable {
+            rows,
+            functions,
+            removed,
+            port_choice,
+            ttl_covers_all,
+            max_bytes,
+            is_converted: format >= ROW_FORMAT_CONVERTED,
+        })
     }
 }
 
@@ -605,6 +643,23 @@ mod tests {
             let mut foreign = five.clone();
             foreign.rows[0].id = id;
             assert!(NamespaceTable::decode(&foreign.encode()).is_err(), "{id}");
+        }
+    }
+
+    #[test]
+    fn a_limit_is_stored_only_while_there_is_one_and_goes_with_its_namespace() {
+        let (durability, compression, levels) = (Durability::Sync, Compression::None, LevelsAsked::default());
+        let spec = NamespaceSpec { name: "acme", default_ttl_ms: 0, durability, compression, levels, replicas: 3 };
+        let plain = NamespaceTable::fresh(durability).with(&spec).unwrap();
+        let limit_of = |table: &NamespaceTable| table.max_bytes(table.by_name("acme").unwrap().id);
+        assert_eq!(plain.with_max_bytes("acme", 0).unwrap().encode(), plain.encode());
+        assert_eq!(plain.with_max_bytes("nope", 1), Err(NamespaceError::Missing));
+        let limited = plain.with_max_bytes("acme", 10 << 30).unwrap();
+        assert_eq!((limited.encode()[0], limit_of(&limited), limited.max_bytes(NAMESPACE_DEFAULT)), (11, Some(10 << 30), None));
+        assert_eq!(NamespaceTable::decode(&limited.encode()), Ok(limited.clone()));
+        assert_eq!(limit_of(&limited.with_ties("acme", Ties::default(), Some(3)).unwrap()), Some(10 << 30));
+        for freed in [limited.with_max_bytes("acme", 0).unwrap(), limited.without("acme").unwrap().with(&spec).unwrap()] {
+            assert!(limit_of(&freed).is_none() && freed.encode()[0] < 11);
         }
     }
 

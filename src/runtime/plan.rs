@@ -2,6 +2,7 @@
 
 use super::flow::overdraft::Overdraft;
 use super::namespaces::Durability;
+use super::sizes::Sizes;
 use super::stats::StatsRegistry;
 use super::strict::StrictNamespaces;
 use super::users::Users;
@@ -55,7 +56,7 @@ pub struct Plan {
     pub drained: AtomicUsize,
     /// Told once, by core 0, when the node serves.
     pub ready: Box<dyn Fn(SocketAddr) + Send + Sync>,
-    /// Keys are counted, for the operator. Simulations do without: it changes nothing, and their seeds would take longer.
+    /// Keys are counted, for the operator and for limits of size. Simulations do without, because their seeds would take longer.
     pub has_census: bool,
     /// The limit of each core's memory account, if `memory_bytes` is not to decide it. Simulations use a small one.
     pub account_bytes: Option<usize>,
@@ -138,6 +139,8 @@ pub struct RedisPlan {
     /// A bit for each database behind which a namespace stands. All threads of the node share it.
     pub merging: Arc<AtomicU16>,
     pub strict: Arc<StrictNamespaces>,
+    /// Of all kinds of namespaces. All threads of the node share it.
+    pub sizes: Arc<Sizes>,
     /// Of all ports and threads of the node.
     pub users: Arc<Users>,
     /// These databases are spread over the cores, if they are new.
@@ -275,6 +278,7 @@ impl RedisPlan {
             is_protected: false,
             merging: Arc::default(),
             strict: Arc::default(),
+            sizes: Arc::default(),
             users: Arc::default(),
             slots: SlotsPlan::default(),
             memcached: MemcachedPlan::default(),

@@ -153,6 +153,7 @@ impl Reason {
         let begins = |word: &str| text.starts_with(word);
         match () {
             () if begins("OOM command not allowed: the disk") => Some(Reason::DiskFull),
+            () if begins(crate::sizes::SIZE_REACHED) => None,
             () if begins("OOM ") => Some(Reason::Maxmemory),
             () if begins("MISCONF this shard stopped") => Some(Reason::Stopped),
             () if begins("MISCONF overloaded") => Some(Reason::Overloaded),

@@ -14,6 +14,7 @@ pub struct StrictNamespaces {
     /// The names that volumes have had since the start. The table keeps none for a removed namespace.
     names: RwLock<BTreeMap<u8, String>>,
     default_ttls_ms: ByVolume,
+    max_bytes: MaxBytes,
     /// While they pause: all nodes run a program that has them as databases.
     pub are_nodes_upgraded: AtomicBool,
     /// While they pause: the cores whose vnodes are all converted.
@@ -30,17 +31,34 @@ impl Default for ByVolume {
     }
 }
 
+/// The limit of size of each volume, or 0. Each part of a volume holds on to its entry.
+#[derive(Debug)]
+struct MaxBytes([Arc<AtomicU64>; 1 << u8::BITS]);
+
+impl Default for MaxBytes {
+    fn default() -> MaxBytes {
+        MaxBytes(std::array::from_fn(|_| Arc::default()))
+    }
+}
+
 impl StrictNamespaces {
     pub(super) fn set_table(&self, table: &Arc<NamespaceTable>) {
         for (volume, row) in table.volumes() {
             let ttl_ms = if table.ttl_covers_all(row.id) { row.default_ttl_ms } else { 0 };
             self.default_ttls_ms.0[usize::from(volume)].store(ttl_ms, Ordering::Relaxed);
+            self.max_bytes(volume).store(table.max_bytes(row.id).unwrap_or(0), Ordering::Relaxed);
         }
+        table.removed_volumes().for_each(|volume| self.max_bytes(volume).store(0, Ordering::Relaxed));
         self.names.write().expect("nobody panics with it").extend(table.volumes().map(|(volume, row)| (volume, row.name.clone())));
         *self.table.write().expect("nobody panics with it") = Some(table.clone());
     }
 
-    fn table(&self) -> Option<Arc<NamespaceTable>> {
+    /// The limit of size of a volume. It is 0 without one, and for a numbered database.
+    pub fn max_bytes(&self, volume: u8) -> &Arc<AtomicU64> {
+        &self.max_bytes.0[usize::from(volume)]
+    }
+
+    pub fn table(&self) -> Option<Arc<NamespaceTable>> {
         self.table.read().expect("nobody panics with it").clone()
     }
 

@@ -22,21 +22,25 @@ pub(crate) struct Rights {
     is_full: bool,
     /// It has written. From then on nothing is refused for want of room, since a part of a script is worse.
     has_written: bool,
+    /// The error of a strict namespace at its limit of size. Neither a flag nor an earlier write lifts that limit.
+    size_refusal: Option<String>,
 }
 
 impl Rights {
     /// # Errors
     /// The script may not run at all.
-    pub(crate) fn new(flags: Option<Flags>, reads_only: bool, is_full: bool) -> Result<Rights, CommandError> {
+    pub(crate) fn new(flags: Option<Flags>, reads_only: bool, db: &Db<'_>) -> Result<Rights, CommandError> {
         let said = flags.unwrap_or_default();
         if flags.is_some() && reads_only && !said.reads_only() {
             return Err(NO_WRITE_FLAG.into());
         }
-        let is_full = is_full && !said.allows_oom();
+        let is_full = db.is_full();
+        let size_refusal = if is_full { db.size_refusal() } else { None };
+        let is_full = is_full && size_refusal.is_none() && !said.allows_oom();
         if flags.is_some() && is_full && !said.reads_only() {
             return Err(NO_ROOM.into());
         }
-        Ok(Rights { reads_only: reads_only || said.reads_only(), is_full, has_written: false })
+        Ok(Rights { reads_only: reads_only || said.reads_only(), is_full, has_written: false, size_refusal })
     }
 
     fn check(&mut self, row: &CommandSpec) -> Result<(), CommandError> {
@@ -50,6 +54,9 @@ impl Rights {
         }
         if self.is_full && row.may_add && !self.has_written {
             return Err(NO_ROOM.into());
+        }
+        if let Some(refusal) = self.size_refusal.as_ref().filter(|_| row.may_add) {
+            return Err(refusal.clone().into());
         }
         self.has_written |= row.is_write;
         Ok(())

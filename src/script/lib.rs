@@ -188,7 +188,7 @@ impl Scripts {
         let keys = count_of_keys(args, ringkv_command::strings::integer(&args[2])?)?;
         let script = if word == b"evalsha" { self.known.borrow().by_name(&args[1]).ok_or(NO_SCRIPT)? } else { self.of_text(db, &args[1])? };
         self.known.borrow_mut().count_run(&script);
-        let rights = Rights::new(script.flags, reads_only, db.is_full())?;
+        let rights = Rights::new(script.flags, reads_only, db)?;
         let function = match script.function() {
             Some(function) => function,
             None => {
@@ -225,7 +225,7 @@ impl Scripts {
         let function = std::str::from_utf8(&args[1]).ok().and_then(|name| libraries.function(name)).ok_or("ERR Function not found")?;
         let count = ringkv_wire::number::parse_i64(&args[2]).ok_or("ERR Bad number of keys provided")?;
         let keys = count_of_keys(args, count)?;
-        let rights = Rights::new(Some(function.flags), reads_only, db.is_full())?;
+        let rights = Rights::new(Some(function.flags), reads_only, db)?;
         let call = Call {
             function: &function.function,
             name: &function.name,

@@ -9,6 +9,7 @@ use crate::front::removed;
 use crate::front::report::report;
 use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
+use crate::front::size_limits;
 use crate::front::strict::{convert, opening};
 use crate::front::{cells, for_redis, session, welcome};
 use crate::warm_ups::WarmUps;
@@ -355,6 +356,7 @@ async fn assemble(
     let shard = Rc::new(Shard {
         lanes: Default::default(),
         routes: Default::default(),
+        size_limits: Default::default(),
         census: Rc::new(Census::new(&common, cluster.as_ref())),
         common,
         cluster,
@@ -498,6 +500,13 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     if plan.has_census {
         drop(io.spawn(Class::Background, shard.census.clone().keep()));
     }
+    if plan.has_census && !shard.common.engine.has_journal() {
+        drop(io.spawn(Class::Read, shard.census.clone().keep_limited()));
+        drop(io.spawn(Class::Read, shard.census.clone().keep_hurried()));
+    }
+    if let Some(cluster) = shard.cluster.as_ref().filter(|_| plan.has_census && shard.common.core() == 0) {
+        drop(io.spawn(Class::Foreground, size_limits::keep_reporting(shard.common.clone(), cluster.clone())));
+    }
     let weak = Rc::downgrade(shard);
     io.set_turn_end(Box::new(move |has_worked| weak.upgrade().is_some_and(|shard| settle(&shard, has_worked))));
     drop(io.spawn(Class::Foreground, shard.common.pace.clone().run(io.clone())));
@@ -575,6 +584,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
                     Ok(Errand::Announcement) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::announce::give(cluster, &ticket)),
                     Ok(Errand::Vitals) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::vitals::give(cluster, &ticket)),
+                    Ok(Errand::Sizes { report }) => size_limits::exchange(&shard.common, &ticket, report),
                     Ok(Errand::Mend { question }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.give_remains(ticket.clone(), head, question))
                     }

@@ -100,6 +100,7 @@ fn carry_out(request: &config::Client, credential: &[u8], out: &mut Screen<'_>, 
             format!("{name} is emptied")
         }
         Word::Namespaces(word) => namespaces(&mut client, word)?,
+        Word::MaxSize { name, bytes, first } => max_size(&mut client, name, *bytes, first.as_deref())?,
         Word::Database { change, number, waits } => {
             let text = spread::run(&mut client, change, *number, *waits, out)?;
             if request.json { json::databases(&text).to_string() } else { text }
@@ -279,10 +280,34 @@ fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure>
     namespace_lines(client, &rows.map_err(say)?)
 }
 
-/// A line for each namespace, with its conflict policy.
+/// Carries out `first`, which makes or changes a namespace, and sets that namespace's limit of size.
+fn max_size(client: &mut Client, name: &str, bytes: u64, first: Option<&Word>) -> Result<String, Failure> {
+    match first {
+        Some(Word::Namespaces(word)) => drop(namespaces(client, word)?),
+        Some(Word::Conflicts(word)) => drop(conflicts::run(client, word)?),
+        Some(_) => unreachable!("no other word goes with --max-size"),
+        None => {}
+    }
+    client.set_max_size(name, Some(bytes)).map_err(|error| match first {
+        Some(_) => format!("all but --max-size is done for the namespace {name}: {}", say(error)),
+        None => say(error),
+    })?;
+    let mut rows = client.namespaces().map_err(say)?;
+    rows.retain(|row| row.name == name);
+    namespace_lines(client, &rows)
+}
+
+/// A size as `--max-size` takes it, in the largest unit that divides it.
+fn exact_size(bytes: u64) -> String {
+    let units = ["", "KiB", "MiB", "GiB", "TiB"];
+    let at = (bytes.trailing_zeros() as usize / 10).min(units.len() - 1);
+    format!("{}{}", bytes >> (10 * at), units[at])
+}
+
+/// A line for each namespace, with its conflict policy and its limit of size.
 fn namespace_lines(client: &mut Client, rows: &[NamespaceInfo]) -> Result<String, Failure> {
     let (nodes, policies) = (client.server().nodes.len().max(1), client.policies().map_err(say)?);
-    let covering = client.ttl_covers_all().map_err(say)?;
+    let (covering, max_sizes) = (client.ttl_covers_all().map_err(say)?, client.max_sizes().map_err(say)?);
     let strict = |row: &NamespaceInfo| match covering.contains(&row.name) {
         _ if row.default_ttl.is_zero() => " strict",
         true => " strict ttl-covers=all",
@@ -292,7 +317,8 @@ fn namespace_lines(client: &mut Client, rows: &[NamespaceInfo]) -> Result<String
         let found = policies.iter().find(|found| found.namespace == row.name);
         let policy = found.map(|found| if found.is_strict() { strict(row).to_owned() } else { format!(" on-conflict={}", found.policy) });
         let database = found.and_then(|found| found.redis_database).map(|number| format!(" redis-database={number}"));
-        namespace(row, nodes) + &policy.unwrap_or_default() + &database.unwrap_or_default()
+        let max_size = max_sizes.get(&row.name).map(|bytes| format!(" max-size={}", exact_size(*bytes)));
+        namespace(row, nodes) + &policy.unwrap_or_default() + &database.unwrap_or_default() + &max_size.unwrap_or_default()
     };
     Ok(rows.iter().map(line).collect::<Vec<_>>().join("\n"))
 }

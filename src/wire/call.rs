@@ -140,8 +140,8 @@ pub const TTL_COVERS_ALL: &str = "ttl-covers-all";
 
 /// The words of a `NamespaceCall` or a `Catalog` may be tried again.
 pub(super) fn reads_in_namespace(words: &[&[u8]]) -> bool {
-    let mut reads =
-        READS.iter().chain(&["siblings", "clock", "export", "policies", "functions", "routes", "commands", "stamp", TTL_COVERS_ALL]);
+    let others = ["siblings", "clock", "export", "policies", "functions", "routes", "commands", "stamp", "max-sizes", TTL_COVERS_ALL];
+    let mut reads = READS.iter().chain(&others);
     words.first().is_some_and(|name| reads.any(|read| name.eq_ignore_ascii_case(read.as_bytes())))
 }
 

@@ -93,6 +93,8 @@ scripts! {
     rights_at_a_lone_node: "python3 -m tests.faults.rights alone", [];
     rights_in_a_cluster: "python3 -m tests.faults.rights cluster", [];
     limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts reserve", [];
+    sizes_alone: "python3 -m tests.faults.sizes counts alone sampled backups", [];
+    sizes_in_a_cluster: "python3 -m tests.faults.sizes replicas", [];
     audit_log: "python3 -m tests.faults.tenants audit", [];
     figures_and_logs: "python3 -m tests.faults.truth", [];
     remedies_for_a_namespace: "python3 -m tests.faults.remedies", [];

@@ -54,12 +54,14 @@ pub struct ListMax {
     pub cause: Cause,
     /// Tables without a cell of this version or a newer one are skipped. So older cells may be listed wrongly, or not at all.
     pub from: Version,
+    /// The list is only counted, so it does not wait until its cells are durable.
+    pub is_estimate: bool,
 }
 
 impl ListMax {
     /// Versions only, for repair. Such a list reads key blocks.
     pub fn of(bytes: usize) -> ListMax {
-        ListMax { bytes, found: 0, ends_with_found: false, cause: Cause::Repair, from: Version::ZERO }
+        ListMax { bytes, found: 0, ends_with_found: false, cause: Cause::Repair, from: Version::ZERO, is_estimate: false }
     }
 }
 
@@ -127,6 +129,14 @@ pub fn is_head(place: &[u8]) -> bool {
 /// It is no place.
 pub fn key_of_place(place: &[u8]) -> Result<Vec<u8>, Malformed> {
     Ok(unescape(parse_place(place)?.escaped_key))
+}
+
+/// The key of an encoded place, and its element.
+///
+/// # Errors
+/// It is no place.
+pub fn key_and_element(place: &[u8]) -> Result<(Vec<u8>, &[u8]), Malformed> {
+    parse_place(place).map(|place| (unescape(place.escaped_key), place.element))
 }
 
 /// What sorts behind all places of a key, and before the next key.
@@ -300,7 +310,7 @@ impl Engine {
                 break;
             }
         }
-        self.wait_durable(seq).await?;
+        self.wait_durable(if max.is_estimate { 0 } else { seq }).await?;
         Ok(list)
     }
 

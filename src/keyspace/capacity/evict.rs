@@ -8,17 +8,19 @@ use crate::capacity::room::{LOOK_AGAIN, Measured, is_volatile, may_evict};
 use crate::database::DatabasePart;
 use crate::figures::Count;
 use crate::parts::Evicted;
-use crate::places::{PLACES, Part};
+use crate::places::{PLACES, Part, is_strict};
 use crate::shared::Shared;
-use ringkv_base::eviction::Policy;
+use ringkv_base::eviction::{Limit, Policy};
 use ringkv_command::db::Space;
 use ringkv_command::keys::{evict, evict_expiring};
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Class;
+use ringkv_runtime::sizes::size_refusal;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// What a client is told where there is none.
@@ -67,6 +69,11 @@ impl Candidates {
 }
 
 impl DatabasePart {
+    /// See `Room::limit`.
+    pub(crate) fn limit(&self) -> Limit {
+        self.room.limit(self.shared.limit.get())
+    }
+
     /// Lets a write go on when there is room in its database, which it makes if it may. False: there is none.
     ///
     /// # Errors
@@ -79,7 +86,7 @@ impl DatabasePart {
             }
             if room.is_making.get() {
                 room.made.until(|| !room.is_making.get()).await;
-            } else if room.awaits_count(self.shared.limit.get()) {
+            } else if room.awaits_count(self.limit()) {
                 self.usage().await;
             } else {
                 let _making = Making::begin(self);
@@ -111,7 +118,7 @@ impl DatabasePart {
 
     async fn ask_home_for_room(self: &Rc<DatabasePart>) -> Result<bool, EngineError> {
         // These bytes count here until the answer includes them. Else writers would pass meanwhile.
-        let (written, limit) = (self.room.written.get(), self.shared.limit.get().bytes_max);
+        let (written, limit) = (self.room.written.get(), self.limit().bytes_max);
         let (fits, taken) = match self.shared.parts()?.make_room(self.volume, written).await {
             Ok(answer) => answer,
             // While the home is down, writes go on as long as this part stays within its share.
@@ -177,13 +184,13 @@ impl DatabasePart {
         let room = &self.room;
         loop {
             let (written, was_refused) = (room.written.get(), room.refused.get().is_some_and(|at| self.io().now().since(at) < REFUSED));
-            let limit = self.shared.limit.get();
+            let limit = self.limit();
             let sizes = self.sizes(if was_refused { u64::MAX } else { limit.bytes_max }).await?;
             let taken = sum(&sizes);
             room.taken.set(taken);
             room.written.set(room.written.get() - written);
             room.is_known.set(true);
-            if limit != self.shared.limit.get() {
+            if limit != self.limit() {
                 continue;
             }
             if taken <= limit.bytes_max || limit.bytes_max == 0 || self.is_limit_suspended() {
@@ -213,7 +220,7 @@ impl DatabasePart {
     /// Brings `Room::size` up to date, if there is a limit. If the disk fails or is slow, what the last writers found counts.
     pub async fn measure(&self) {
         let (room, now) = (&self.room, self.io().now());
-        if self.shared.limit.get().bytes_max == 0 || !self.is_home() || !room.is_limited {
+        if self.limit().bytes_max == 0 || !self.is_home() || !room.is_limited {
             return;
         }
         let keys = self.shared.counts.size(self.index, self.io().wall_ms()).keys;
@@ -247,10 +254,10 @@ impl DatabasePart {
     ///
     /// If few keys may go, a step can be more than all of them. So it ends once it has compared them all. The home asks again if it must.
     pub(crate) async fn evict(self: &Rc<DatabasePart>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
-        let (usage, limit) = (self.usage().await, self.shared.limit.get());
+        let (usage, limit) = (self.usage().await, self.limit());
         let (mut freed, mut passed) = (0, 0);
         let needed = wanted.saturating_sub(limit.bytes_max / STEP_PART);
-        while freed < wanted && passed < PLACES && limit == self.shared.limit.get() {
+        while freed < wanted && passed < PLACES && limit == self.limit() {
             let candidates = self.next_candidates(policy).await?;
             passed += if candidates.other_bytes > 0 { candidates.places } else { 0 };
             let rank = |head: &Head| self.room.rank(head, policy, self.io().wall_ms(), self.io().random_u64());
@@ -307,8 +314,25 @@ fn sum(sizes: &[(Part, u64)]) -> u64 {
 }
 
 impl Shared {
+    /// Whether `maxmemory` or the limit of a strict namespace holds for a volume.
+    pub fn has_limit(&self, volume: u8) -> bool {
+        if is_strict(volume) { self.max_bytes(volume) > 0 } else { self.limit.get().bytes_max > 0 }
+    }
+
+    fn max_bytes(&self, volume: u8) -> u64 {
+        self.common.node.redis().strict.max_bytes(volume).load(Ordering::Relaxed)
+    }
+
+    /// The error of a strict namespace at its limit. None: the volume is a numbered database.
+    pub(crate) fn size_refusal(&self, volume: u8) -> Option<String> {
+        Some(size_refusal(&self.common.node.redis().strict.name_of(volume)?, self.max_bytes(volume)))
+    }
+
     /// Counts a write that is refused for lack of room, and returns its error.
-    pub fn refuse_write(&self) -> String {
+    pub fn refuse_write(&self, volume: u8) -> String {
+        if let Some(refusal) = self.size_refusal(volume) {
+            return refusal;
+        }
         self.figures.add(Count::Refused, 1);
         NO_ROOM.to_owned()
     }

@@ -11,6 +11,8 @@ use ringkv_engine::store_scan::Head;
 use ringkv_engine::usage::ROW_BYTES;
 use ringkv_io::signal::Signal;
 use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The size is measured again when 1 / this of the limit was written.
 pub(crate) const LOOK_AGAIN: u64 = 32;
@@ -33,6 +35,8 @@ impl Measured {
 pub struct Room {
     /// `maxmemory` holds for it.
     pub is_limited: bool,
+    /// The limit of a strict namespace, or 0.
+    max_bytes: Arc<AtomicU64>,
     /// What `DatabasePart::measure` found last. Unlike `taken` it also follows deletes and expiry.
     pub size: Cell<Measured>,
     /// Until when that holds, and for about how many keys.
@@ -59,9 +63,10 @@ pub struct Room {
 }
 
 impl Room {
-    pub fn new(core_bytes: usize, is_limited: bool) -> Room {
+    pub fn new(core_bytes: usize, is_limited: bool, max_bytes: Arc<AtomicU64>) -> Room {
         Room {
             is_limited,
+            max_bytes,
             size: Cell::default(),
             size_holds: Cell::default(),
             taken: Cell::default(),
@@ -95,12 +100,22 @@ impl Room {
         }
     }
 
-    /// The database is within its limit, as far as is known.
-    pub fn is_enough(&self, limit: Limit) -> bool {
-        limit.bytes_max == 0 || !self.is_limited || self.is_within(limit)
+    /// The limit that holds here: `maxmemory`, or that of a strict namespace, which never evicts.
+    pub(crate) fn limit(&self, maxmemory: Limit) -> Limit {
+        if self.is_limited { maxmemory } else { Limit { bytes_max: self.max_bytes.load(Ordering::Relaxed), policy: Policy::Noeviction } }
     }
 
-    fn is_within(&self, limit: Limit) -> bool {
+    /// The database is within its limit, as far as is known.
+    #[inline]
+    pub fn is_enough(&self, maxmemory: Limit) -> bool {
+        (maxmemory.bytes_max | self.max_bytes.load(Ordering::Relaxed)) == 0 || self.is_within(maxmemory)
+    }
+
+    fn is_within(&self, maxmemory: Limit) -> bool {
+        let limit = self.limit(maxmemory);
+        if limit.bytes_max == 0 {
+            return true;
+        }
         let is_fresh = self.is_known.get() && self.written.get() * self.parts.get() <= limit.bytes_max / LOOK_AGAIN;
         is_fresh && self.taken.get() + self.written.get() <= limit.bytes_max && !self.awaits_count(limit)
     }
@@ -117,7 +132,8 @@ impl Room {
     }
 
     /// It had reached its limit when it was last looked at.
-    pub fn is_full(&self, limit: Limit) -> bool {
+    pub fn is_full(&self, maxmemory: Limit) -> bool {
+        let limit = self.limit(maxmemory);
         limit.bytes_max > 0 && self.is_known.get() && self.taken.get() > limit.bytes_max
     }
 
@@ -135,12 +151,13 @@ impl Room {
     }
 
     /// Takes a new limit. Its policy decides what is noted of keys: how often they are used, or when.
-    pub(crate) fn limit_to(&self, limit: Limit) {
+    pub(crate) fn limit_to(&self, maxmemory: Limit) {
+        let limit = self.limit(maxmemory);
         self.forget();
         if limit.bytes_max == 0 {
             self.gauge.reset();
         }
-        self.uses.count_uses(matches!(limit.policy, Policy::AllkeysLfu | Policy::VolatileLfu));
+        self.uses.count_uses(matches!(maxmemory.policy, Policy::AllkeysLfu | Policy::VolatileLfu));
     }
 
     /// Of the keys that `may_evict` allows, those with smaller ranks go first.

@@ -1,4 +1,4 @@
-//! Measures one part of a database, for `maxmemory`.
+//! Measures one part of a database, for `maxmemory` or for the limit of a strict namespace.
 //!
 //! The engine follows the bytes of keys and nodes as they are written (`ringkv_engine::usage`). This module corrects that in two ways. It
 //! adds the edits that only memory and change rows have. And it leaves out nodes that no key owns: those of collections that were deleted,
@@ -34,7 +34,7 @@ impl DatabasePart {
             gauge.written_in_count.set(Some(0));
             drop(self.io().spawn(Class::Foreground, self.clone().count_rows()));
         }
-        while self.room.awaits_count(self.shared.limit.get()) {
+        while self.room.awaits_count(self.limit()) {
             gauge.is_awaited.set(true);
             gauge.progress.wait().await;
         }
@@ -62,7 +62,7 @@ impl DatabasePart {
 
     /// The bytes of this part's keys and values.
     pub(crate) async fn own_bytes(self: &Rc<DatabasePart>) -> Result<u64, EngineError> {
-        let (gauge, limit, io) = (&self.room.gauge, self.shared.limit.get().bytes_max, self.io());
+        let (gauge, limit, io) = (&self.room.gauge, self.limit().bytes_max, self.io());
         let write_mark = || (self.engine().last(), gauge.bulk_writes.get());
         if let Some((bytes, ..)) = gauge.last.get().filter(|(_, at, mark)| *mark == write_mark() && io.now().since(*at) < SIZE_HOLDS) {
             return Ok(bytes);

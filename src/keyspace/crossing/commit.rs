@@ -126,7 +126,7 @@ impl Transaction {
             crossing.log_when_possible(&own, (&rows, &mut []), &terms, &|| self.check_commit(recorded.is_some())).await?
         };
         // A session checks `maxmemory` at its own part, which must ask again even if all of its writes go elsewhere.
-        for (to, bytes) in sizes.iter().filter(|_| shared.limit.get().bytes_max > 0) {
+        for (to, bytes) in sizes.iter().filter(|(to, _)| shared.has_limit(to.volume)) {
             crossing.databases.parts_of(to.volume).for_each(|part| part.room.add_written(*bytes as u64));
         }
         // These hosts free the locks when they have stored their rows.

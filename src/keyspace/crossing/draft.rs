@@ -345,6 +345,10 @@ impl Keyspace for View<'_> {
         self.databases.parts_of(self.volume).any(|part| part.room.is_full(self.databases.shared.limit.get()))
     }
 
+    fn size_refusal(&self) -> Option<String> {
+        self.databases.shared.size_refusal(self.volume)
+    }
+
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize {
         self.databases.shared.observer().map_or(0, |observer| observer.listeners(channel, is_sharded))
     }

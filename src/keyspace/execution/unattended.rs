@@ -69,7 +69,7 @@ impl DatabasePart {
                 self.shared.wait_for_pace(pace::cost(job.program.word_bytes(), job.program.len())).await;
             }
             if job.is_limited && !self.room.is_enough(self.shared.limit.get()) && !Box::pin(self.has_room_for(&job.program)).await? {
-                return Ok(Replies { refusal: Some(self.shared.refuse_write()), ..replies });
+                return Ok(Replies { refusal: Some(self.shared.refuse_write(self.volume)), ..replies });
             }
             Box::pin(self.run_range(job, 0..job.program.len(), job.writes, Guard::Owner, &mut replies)).await?;
             self.keep_room();
@@ -151,11 +151,13 @@ impl DatabasePart {
         if may_write(row) {
             self.shared.wait_for_pace(pace::cost(job.program.step(at).args.span_bytes(), 1)).await;
         }
-        let refusal = match if row.may_add { self.make_room().await } else { Ok(true) } {
+        // A script may start in a full database, because its commands are checked one by one.
+        let is_script = matches!(row.how, How::Eval);
+        let refusal = match if row.may_add { self.make_room().await.map(|fits| fits || is_script) } else { Ok(true) } {
             Ok(true) => {
                 self.run_range(job, at..at + 1, may_write(row), Guard::Owner, replies).await.err().map(|error| storage_error(&error))
             }
-            Ok(false) => Some(self.shared.refuse_write()),
+            Ok(false) => Some(self.shared.refuse_write(self.volume)),
             Err(error) => Some(storage_error(&error)),
         };
         if let Some(text) = refusal {

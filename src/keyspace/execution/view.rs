@@ -417,6 +417,10 @@ impl Keyspace for View<'_> {
         self.database.room.is_full(self.database.shared.limit.get())
     }
 
+    fn size_refusal(&self) -> Option<String> {
+        self.database.shared.size_refusal(self.database.volume)
+    }
+
     fn want(&mut self, space: Space, key: Vec<u8>) {
         self.missing.push((space, key));
     }

@@ -52,7 +52,7 @@ impl Failure {
     /// As the Redis port says it.
     pub fn in_redis_words(&self) -> String {
         let word = match self.code {
-            ErrorCode::Failed if ["ERR ", "WRONGTYPE "].iter().any(|word| self.message.starts_with(word)) => "",
+            ErrorCode::Failed if ["ERR ", "WRONGTYPE ", "OOM "].iter().any(|word| self.message.starts_with(word)) => "",
             ErrorCode::Unavailable => "NOREPLICAS ",
             ErrorCode::Unknown => "UNKNOWN ",
             ErrorCode::TooLarge => "TOOLARGE ",

@@ -164,7 +164,7 @@ impl Cluster {
     ) -> Result<Listed, EngineError> {
         let (now_ms, bytes) = (self.now_ms(), bytes.max(1));
         let _permit = self.admit.read(bytes.max(REPAIR_PAGE_BYTES)).await;
-        let max = ListMax { bytes, found: bytes, ends_with_found: true, cause: Cause::Move, from };
+        let max = ListMax { bytes, found: bytes, ends_with_found: true, cause: Cause::Move, from, is_estimate: false };
         let list = self.engine.list_cells(TokenRange::of_vnode(namespace, vnode, self.node.vnodes), after, max, now_ms).await?;
         let mut listed = Listed { stopped_at: list.stopped_at, ..Listed::default() };
         for (at, entry) in list.cells.iter().enumerate().filter(|(_, entry)| entry.cell.newest() >= from) {

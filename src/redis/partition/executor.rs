@@ -135,7 +135,7 @@ impl<'a> CommandRunner<'a> {
         match database.make_room().await {
             Ok(true) => Ok(()),
             Ok(false) => {
-                let error = self.redis.shared.refuse_write();
+                let error = self.redis.shared.refuse_write(database.volume);
                 if is_script { Ok(()) } else { Err(error) }
             }
             Err(error) => Err(storage_error(&error)),

@@ -194,8 +194,8 @@ impl CommandRunner<'_> {
     /// `find_room` for a database of any core.
     pub(crate) async fn find_room_in(&mut self, number: u8) -> Result<(), String> {
         let redis = self.redis.clone();
-        let Some(volume) = redis.databases.volumes().of(number).filter(|_| redis.shared.limit.get().bytes_max > 0) else { return Ok(()) };
+        let Some(volume) = redis.databases.volumes().of(number).filter(|volume| redis.shared.has_limit(*volume)) else { return Ok(()) };
         let (fits, _) = redis.crossing.clone().make_room(volume, 0).await.map_err(|error| storage_error(&error))?;
-        if fits { Ok(()) } else { Err(redis.shared.refuse_write()) }
+        if fits { Ok(()) } else { Err(redis.shared.refuse_write(volume)) }
     }
 }

@@ -97,7 +97,8 @@ fn setting(name: &str, value: Option<impl std::fmt::Display>) -> String {
 fn change_of_catalog(words: &[&[u8]]) -> Option<String> {
     let line = || Vec::from_iter(words.iter().take(WORDS_SHOWN).map(|word| shown(word))).join(" ");
     match CatalogRow::of(words)?.operation {
-        Catalog::Create | Catalog::Database | Catalog::Remove | Catalog::ChoosePort => Some(format!("namespace {}", line())),
+        Catalog::Create | Catalog::Database | Catalog::Remove | Catalog::MaxSize => Some(format!("namespace {}", line())),
+        Catalog::ChoosePort => Some(format!("choose what the Redis Cluster port shows: {}", shown(words[1]))),
         // The log leaves its text out.
         Catalog::Function => Some(format!("{} the merge function {}", if words.len() == 3 { "store" } else { "remove" }, shown(words[1]))),
         Catalog::Cells if Ask::is_change(words[2]) => match Ask::decode(&words[2..].concat()).ok()? {
@@ -105,7 +106,7 @@ fn change_of_catalog(words: &[&[u8]]) -> Option<String> {
             _ => None,
         },
         Catalog::Routing | Catalog::Policies | Catalog::TtlCoversAll | Catalog::Port | Catalog::Functions => None,
-        Catalog::Snapshots | Catalog::Compare | Catalog::Cells | Catalog::Drill => None,
+        Catalog::MaxSizes | Catalog::Snapshots | Catalog::Compare | Catalog::Cells | Catalog::Drill => None,
     }
 }
 

@@ -4,7 +4,7 @@ use super::operations::{Catalog, CatalogRow};
 use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
-use super::{cells, each_quorum};
+use super::{cells, each_quorum, max_size};
 use ringkv_base::drill;
 use ringkv_base::limits::{ALL_TYPES_VERSION, LATER_NAMESPACE_FIRST, REMEDIES_VERSION, RF_DEFAULT};
 use ringkv_base::time::Mono;
@@ -155,6 +155,10 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             out.array(rows.len());
             rows.iter().for_each(|row| out.bulk(row.name.as_bytes()));
         }
+        Catalog::MaxSize => {
+            change_catalog(shard, deadline, &max_size::change(shard, name, parsed(words[2])?, deadline).await?).await?;
+        }
+        Catalog::MaxSizes => max_size::list(&table, out),
         Catalog::Snapshots => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
         Catalog::Compare => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
         Catalog::Remove => change_catalog(shard, deadline, &|table| table.without(name)).await?,

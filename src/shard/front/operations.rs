@@ -42,6 +42,8 @@ pub(super) enum Catalog {
     Create,
     Database,
     Remove,
+    MaxSize,
+    MaxSizes,
     Snapshots,
     Compare,
     Cells,
@@ -72,6 +74,8 @@ static CATALOG: &[CatalogRow] = &[
     row("create", 2..=usize::MAX, Catalog::Create, OPERATES),
     row("database", 3..=3, Catalog::Database, OPERATES),
     row("remove", 2..=2, Catalog::Remove, REMOVES),
+    row("max-size", 3..=3, Catalog::MaxSize, OPERATES),
+    row("max-sizes", 1..=1, Catalog::MaxSizes, ANY_USER),
     row("snapshots", 1..=4, Catalog::Snapshots, SNAPSHOTS),
     row("compare", 1..=usize::MAX, Catalog::Compare, need("config|set", &rights::CLUSTER_NAMES)),
     // `need_of_cells` has the rows of its requests.

@@ -1,11 +1,13 @@
 //! The figures that a core publishes, for metrics and the operator's page.
 
 use super::shard::Shard;
+use super::size_limits::shares_sizes;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::metrics::peak;
 use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::Space;
+use ringkv_conflict::policy::Policy;
 use ringkv_io::tls::NodeTls;
 use ringkv_keyspace::figures::Count;
 use ringkv_peers::routing::RoutingTable;
@@ -47,6 +49,8 @@ static TURNS: Meaning = Meaning {
 };
 static CLIENTS: Meaning = gauge("clients", "Clients that are connected to this node, on all ports but the admin port.");
 static NAMESPACE_KINDS: Meaning = gauge("namespace_info", "1 for each namespace, with its kind, replicas and Redis database as labels.");
+static NAMESPACE_BYTES: Meaning = gauge("namespace_bytes", "Bytes of the live keys and values that this node has of each namespace.");
+static NAMESPACE_MAX_BYTES: Meaning = peak("namespace_max_bytes", "The limit on one copy of a namespace's live keys and values.");
 
 /// The numbers of this core's databases and strict namespaces that hold anything, each with its keys if they have been counted.
 pub fn database_keys(shard: &Shard) -> Vec<(u8, Option<u64>)> {
@@ -63,8 +67,27 @@ fn strict_keys(shard: &Shard, volume: u8) -> Option<u64> {
     let Some(cluster) = &shard.cluster else {
         return shard.redis.databases.parts_of(volume).map(|part| Some(part.estimated_size()?.keys)).sum();
     };
-    let (watcher, members) = (cluster.watcher.as_ref().filter(|_| cluster.core() == 0)?, cluster.topology().members().count().max(1));
-    Some(watcher.keys_of(volume)? * members.min(shard.group_size()) as u64 / members as u64)
+    let watcher = cluster.watcher.as_ref().filter(|_| cluster.core() == 0)?;
+    Some(strict_share(shard, watcher.keys_of(volume)?))
+}
+
+/// What an average node has of so many keys or bytes of a strict namespace.
+fn strict_share(shard: &Shard, all: u64) -> u64 {
+    let members = shard.cluster.as_ref().map_or(1, |cluster| cluster.topology().members().count().max(1));
+    all.saturating_mul(members.min(shard.group_size()) as u64) / members as u64
+}
+
+/// Core 0 reports for the whole node, so a namespace has at most two series.
+fn report_sizes(shard: &Shard, report: &mut Report) {
+    let (table, sizes) = (shard.common.namespaces(), &shard.common.node.redis().sizes);
+    for row in table.rows() {
+        let bytes = match &shard.cluster {
+            Some(cluster) if row.policy == Policy::Strict => shares_sizes(cluster).then(|| strict_share(shard, sizes.total_bytes(row.id))),
+            _ => sizes.held_bytes(row.id),
+        };
+        bytes.iter().for_each(|bytes| report.count(&NAMESPACE_BYTES, &[("namespace", &row.name)], *bytes));
+        table.max_bytes(row.id).iter().for_each(|bytes| report.count(&NAMESPACE_MAX_BYTES, &[("namespace", &row.name)], *bytes));
+    }
 }
 
 /// What the leader of a cluster's first group tells all nodes. It is empty for other groups.
@@ -163,6 +186,7 @@ pub fn report(shard: &Shard) -> Report {
         keys.iter().for_each(|keys| report.count(&stats::KEYS, &[("namespace", &row.name)], *keys));
     }
     if shard.common.core() == 0 {
+        report_sizes(shard, &mut report);
         NodeTls::current().iter().for_each(|tls| report.count(&CERTIFICATE_END, &[], tls.credentials.ends_s as u64));
         shard.common.users.known().log.counts.iter().for_each(|(reason, count)| report.count(&DENIED, &[("reason", reason)], *count));
         for row in shard.common.namespaces().rows() {

@@ -121,6 +121,9 @@ impl Shard {
         if each_quorum::is_named(request.levels) && each_quorum::is_too_new(self) {
             return route_after_upgrade(self, ticket, (form, body), self.common.deadline(request.deadline_ms));
         }
+        if self.common.may_have_limit(request.namespace) && self.is_refused_for_size(&ticket, request) {
+            return;
+        }
         let owner = match &request.command {
             Command::Scan(_) if own_keys::hides_some(self, &ticket, request) => return own_keys::serve(self, ticket, form, body),
             command if self.common.is_strict(request.namespace) && command.row().has_keys => {

@@ -2,6 +2,7 @@
 
 use super::census::Census;
 use super::leaders::queue::Lanes;
+use super::size_limits::SizeLimits;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::WallMs;
 use ringkv_conflict::policy::Policy;
@@ -12,7 +13,8 @@ use ringkv_redis::Redis;
 use ringkv_runtime::Common;
 use ringkv_runtime::namespaces::{Namespace, NamespaceTable};
 use ringkv_runtime::replies::wire_namespace;
-use ringkv_wire::command::Namespace as WireNamespace;
+use ringkv_runtime::ticket::Ticket;
+use ringkv_wire::command::{Namespace as WireNamespace, Request};
 use ringkv_wire::routes::Routes;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,6 +27,7 @@ pub struct Shard {
     pub(crate) cluster: Option<Rc<Cluster>>,
     pub redis: Rc<Redis>,
     pub(crate) census: Rc<Census>,
+    pub(crate) size_limits: SizeLimits,
     pub(crate) merging: Rc<Merging>,
     pub(crate) lanes: Lanes,
     pub(crate) routes: RefCell<CachedRoutes>,
@@ -52,6 +55,12 @@ impl Shard {
             self.cluster.as_ref().map_or(row.replicas, |cluster| cluster.copies(row))
         };
         WireNamespace { replicas, ..wire_namespace(row) }
+    }
+
+    /// See `SizeLimits::refuses`.
+    #[inline(never)]
+    pub(crate) fn is_refused_for_size(&self, ticket: &Ticket, request: &Request<'_>) -> bool {
+        self.size_limits.refuses(&self.common, self.cluster.as_deref(), ticket, request)
     }
 
     pub(crate) fn peers(&self) -> Option<&Rc<Peers>> {

@@ -12,7 +12,8 @@ use std::time::Duration;
 const VERSION_PAUSE: Duration = Duration::from_millis(250);
 const VERSION_WAITS_MAX: u32 = 60;
 
-/// Writes the port's choice, what default times to live cover, and all merge functions, also those that no namespace uses.
+/// Writes the port's choice, what default times to live cover, the limits of size, and all merge functions, also those that no
+/// namespace uses.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
     if client.server().features & FEATURE_POLICIES == 0 {
         return Ok(());
@@ -21,6 +22,7 @@ pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'
         writer.port_choice(&name).map_err(cannot_write)?;
     }
     writer.ttl_covers_all(&client.ttl_covers_all().map_err(say)?).map_err(cannot_write)?;
+    writer.max_sizes(&client.max_sizes().map_err(say)?).map_err(cannot_write)?;
     match client.merge_functions() {
         Ok(functions) => {
             job.tally.merge_functions = functions.len() as u64;
@@ -53,6 +55,11 @@ pub(super) fn restore_port_choice(job: &mut Job<'_>, client: &mut Client, name: 
             Err(why) => return job.fail("the Redis Cluster port's choice of keys", why),
         }
     }
+}
+
+/// Sets the limit of size of a namespace, or removes it.
+pub(super) fn set_max_size(config: &ClientConfig, client: &mut Client, name: &str, bytes: Option<u64>) -> Result<(), String> {
+    change(config, client, &|node| node.set_max_size(name, bytes))
 }
 
 /// Stores a merge function in place of one with the same name.

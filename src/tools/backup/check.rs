@@ -69,6 +69,7 @@ pub fn check(from: &mut dyn Read) -> Result<Vec<String>, String> {
             Record::MergeFunction { .. }
             | Record::PortChoice(_)
             | Record::TtlCoversAll(_)
+            | Record::MaxSizes(_)
             | Record::Libraries(_)
             | Record::Users(_)
             | Record::Settings(_) => {}

@@ -13,6 +13,7 @@ use ringkv_command::migrate::rows::read_row;
 use ringkv_regions::cell::{Cell, cells_of};
 use ringkv_spread::map::{Kind, Rule};
 use ringkv_wire::command::{Compression, Durability, LevelsAsked};
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -43,6 +44,7 @@ const RULES: u8 = 11;
 const PORT_CHOICE: u8 = 12;
 const TTL_COVERS_ALL: u8 = 13;
 const CELLS: u8 = 14;
+const MAX_SIZES: u8 = 15;
 
 /// A record, opened.
 #[derive(Debug)]
@@ -72,6 +74,8 @@ pub(crate) enum Record {
         name: String,
         lua: Vec<u8>,
     },
+    /// The namespaces that have a limit of size, each with its bytes.
+    MaxSizes(Vec<(String, u64)>),
     /// The strict namespace that the port for Redis Cluster clients shows. The name is empty for database 0.
     PortChoice(Vec<u8>),
     /// The strict namespaces whose default time to live covers all types.
@@ -179,6 +183,11 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn ttl_covers_all(&mut self, names: &[String]) -> io::Result<()> {
         if names.is_empty() { Ok(()) } else { self.texts(&[TTL_COVERS_ALL], names.iter().map(String::as_bytes)) }
+    }
+
+    pub(crate) fn max_sizes(&mut self, limits: &BTreeMap<String, u64>) -> io::Result<()> {
+        let texts = Vec::from_iter(limits.iter().flat_map(|(name, bytes)| [name.as_bytes().to_vec(), bytes.to_le_bytes().to_vec()]));
+        if limits.is_empty() { Ok(()) } else { self.texts(&[MAX_SIZES], texts.iter().map(Vec::as_slice)) }
     }
 
     pub(crate) fn libraries(&mut self, dump: &[u8]) -> io::Result<()> {
@@ -344,6 +353,7 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
         }
         PORT_CHOICE => Record::PortChoice(reader.bytes()?.to_vec()),
         TTL_COVERS_ALL => Record::TtlCoversAll(all(&mut reader, |reader| Ok(reader.bytes()?.to_vec()))?),
+        MAX_SIZES => Record::MaxSizes(all(&mut reader, max_size)?),
         LIBRARIES => Record::Libraries(reader.bytes()?.to_vec()),
         USERS => Record::Users(all(&mut reader, |reader| Ok(reader.bytes()?.to_vec()))?),
         SETTINGS => Record::Settings(all(&mut reader, |reader| Ok((reader.bytes()?.to_vec(), reader.bytes()?.to_vec())))?),
@@ -357,6 +367,11 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
     };
     reader.end()?;
     Ok(record)
+}
+
+fn max_size(reader: &mut Reader<'_>) -> Result<(String, u64), Malformed> {
+    let name = String::from_utf8_lossy(reader.bytes()?).into_owned();
+    Ok((name, u64::from_le_bytes(reader.bytes()?.try_into().map_err(|_| Malformed("a size limit that has not 8 bytes"))?)))
 }
 
 fn rule(reader: &mut Reader<'_>) -> Result<Rule, Malformed> {

@@ -51,6 +51,9 @@ struct Restore<'a, 'j> {
     /// Of the next namespace.
     policy: Option<PolicyInfo>,
     ttl_covers_all: Vec<Vec<u8>>,
+    /// The limits of size in the file, and those that are set at the end. Until then a limit would keep keys out.
+    saved_max_sizes: Vec<(String, u64)>,
+    due_max_sizes: Vec<(String, u64)>,
     /// The merge functions that a selection has left out, by name. A selected namespace may need one.
     functions: Vec<(String, Vec<u8>)>,
     /// These two wait for the end: a memory limit or the loss of a right would keep keys out.
@@ -103,6 +106,8 @@ pub(super) fn restore_as(
         target: Target::None,
         policy: None,
         ttl_covers_all: Vec::new(),
+        saved_max_sizes: Vec::new(),
+        due_max_sizes: Vec::new(),
         functions: Vec::new(),
         settings: None,
         users: None,
@@ -111,6 +116,7 @@ pub(super) fn restore_as(
     if let Target::Types(loader) = &mut restore.target {
         loader.abandon();
     }
+    restore.set_max_sizes();
     read?;
     restore.finish(&before)
 }
@@ -145,6 +151,7 @@ impl Restore<'_, '_> {
                 Record::PortChoice(name) => catalog::restore_port_choice(&mut self.job, &mut self.client, &name),
                 Record::Libraries(dump) => server::restore_libraries(&mut self.job, &mut self.client, &dump)?,
                 Record::TtlCoversAll(names) => self.ttl_covers_all = names,
+                Record::MaxSizes(limits) => self.saved_max_sizes = limits,
                 Record::Users(lines) => self.users = Some(lines),
                 Record::Settings(settings) => self.settings = Some(settings),
                 Record::Policy { policy, lua } => self.policy(policy, lua),
@@ -230,6 +237,7 @@ impl Restore<'_, '_> {
             Mode::Catalog => catalog::make_way(config, &mut self.client, wanted, |_| false),
             Mode::Definition => catalog::make_way(config, &mut self.client, wanted, |_| true),
         };
+        let is_new = self.client.namespaces().map_err(say)?.iter().all(|row| row.name != name);
         let made = freed.and_then(|()| catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref(), covers_all));
         let client = match made.and_then(|()| connect(config, &name)) {
             Ok(client) => client,
@@ -242,15 +250,41 @@ impl Restore<'_, '_> {
             }
         };
         self.job.tally.namespaces += 1;
-        if self.extras.settings || is_strict && self.mode != Mode::Backup {
+        let takes_options = self.extras.settings || is_strict && self.mode != Mode::Backup;
+        if takes_options {
             catalog::restore_options(&mut self.job, &mut self.client, &name, options);
         }
+        self.defer_max_size(&name, is_new || takes_options)?;
         Ok(match policy {
             _ if is_strict => Target::Types(Loader::new(client, home, self.mode != Mode::Backup)),
             _ if !has_keys => Target::Skipped,
             None => Target::Plain(client, home),
             Some(_) => Target::Merging(Importer::new(client, home)),
         })
+    }
+
+    /// Lifts the limit of size of a namespace while its keys come. Afterwards it gets the limit of the file if it `takes_saved`, or else
+    /// its own again.
+    fn defer_max_size(&mut self, name: &str, takes_saved: bool) -> Result<(), String> {
+        let mut present = self.client.max_sizes().map_err(say)?.remove(name);
+        let saved = self.saved_max_sizes.iter().find(|(known, _)| known == name).map(|(_, bytes)| *bytes);
+        let wanted = if takes_saved { saved } else { present };
+        let brings_keys = matches!(self.mode, Mode::Backup | Mode::Base { .. });
+        // A user who may not lift the limit restores what fits below it.
+        if present.is_some() && (brings_keys || wanted.is_none()) {
+            present.take_if(|_| catalog::set_max_size(self.job.config, &mut self.client, name, None).is_ok());
+        }
+        self.due_max_sizes.extend(wanted.filter(|_| wanted != present).map(|bytes| (name.to_owned(), bytes)));
+        Ok(())
+    }
+
+    /// It runs after a failure too, so that no limit stays lifted.
+    fn set_max_sizes(&mut self) {
+        for (name, bytes) in std::mem::take(&mut self.due_max_sizes) {
+            if let Err(why) = catalog::set_max_size(self.job.config, &mut self.client, &name, Some(bytes)) {
+                self.job.fail(&format!("the size limit of namespace {name}, {bytes} bytes,"), why);
+            }
+        }
     }
 
     fn finish(mut self, before: &Info) -> Result<Tally, String> {

@@ -6,7 +6,7 @@ use ringkv_wire::command::Compression;
 use serde_json::{Value, json};
 
 pub(super) fn namespaces(client: &mut Client) -> Result<Value, ClientError> {
-    let (policies, covering) = (client.policies()?, client.ttl_covers_all()?);
+    let (policies, covering, max_sizes) = (client.policies()?, client.ttl_covers_all()?, client.max_sizes()?);
     let namespace = |row: &NamespaceInfo| {
         let policy = policies.iter().find(|policy| policy.namespace == row.name);
         let is_strict = policy.is_some_and(|policy| policy.is_strict());
@@ -25,6 +25,7 @@ pub(super) fn namespaces(client: &mut Client) -> Result<Value, ClientError> {
             "ttl_covers": if is_strict && !covering.contains(&row.name) { "puts" } else { "all" },
             "on_conflict": (!is_strict).then(|| policy.map_or("newest", |policy| &policy.policy)),
             "redis_database": policy.and_then(|policy| policy.redis_database),
+            "max_size_bytes": max_sizes.get(&row.name),
         })
     };
     Ok(json!({ "namespaces": Value::from_iter(client.namespaces()?.iter().map(namespace)) }))

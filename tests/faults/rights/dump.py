@@ -57,6 +57,7 @@ def add_the_rest(world: World, dump: Dump) -> None:
     calls |= {"layout": "database show", "feed": "feed status"}
     requests = {name: world.frame_in("0", tuple(words.split())) for name, words in calls.items()}
     requests |= {name: call_frame("catalog", 0, (name,)) for name in ("functions", "policies", "port", "ttl-covers-all", "snapshots")}
+    requests["limits"] = call_frame("catalog", 0, ("max-sizes",))
     requests |= {"namespaces": frame("namespace_terms"), "members": frame("cluster", words=b"topology")}
     requests |= {"notes": world.frame_in("0", ("feed", "note", "users")), "rates": frame("cluster", words=b"rate")}
     replies = dict(zip(requests, world.ask(list(requests.values()))))
