@@ -54,6 +54,8 @@ pub(super) static FACTS: LazyLock<Vec<Facts>> = LazyLock::new(|| {
             && !row.has_flag(Flag::InPubSubGroup)
             && !row.has_flag(Flag::VariableKeyAccess);
         let one_key = match row.keys_with_flags(sample.args())[..] {
+            // Redis asks only for the right to write, although they answer with entries.
+            _ if ["xclaim", "xautoclaim"].contains(&row.name) => Some(READ | WRITE),
             [(1, flags)] if is_plain => Some(access_of(flags)),
             _ => None,
         };

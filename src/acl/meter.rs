@@ -103,6 +103,12 @@ impl Meter {
         Mono(requests.spend(now, used.requests).max(bytes.spend(now, used.bytes)))
     }
 
+    /// Gives a request back that was charged, and will not run.
+    pub fn refund_request(&self) {
+        let [requests, _] = &mut *self.buckets();
+        (requests.own, requests.paid_ns) = (requests.own.saturating_sub(1), requests.paid_ns.saturating_sub(requests.ns_of(1.0)));
+    }
+
     /// Charges what another node has reported.
     pub fn hear(&self, now: Mono, used: Use) {
         let [requests, bytes] = &mut *self.buckets();

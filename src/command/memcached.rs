@@ -74,6 +74,11 @@ impl<'a> Iterator for Words<'a> {
     }
 }
 
+/// Whether the line of a MEMCACHED-SET shows nothing of the old value. `mg` and `ma` do.
+pub(crate) fn only_stores(line: &[u8]) -> bool {
+    matches!(Words(line).next(), Some(b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas" | b"ms"))
+}
+
 /// The first position of a byte. It tests eight bytes at a time, and needs no call: words are too short for `memchr`.
 #[inline(always)]
 fn find(byte: u8, bytes: &[u8]) -> Option<usize> {

@@ -507,7 +507,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("ltrim", 4, "write", (1, 1, 1), "list", "RW delete 1 0 1", ("list", "1.0.0"), Run(lists::ltrim)),
     row("memcached-get", -3, "readonly noscript fast", (1, -2, 1), "string", "RO access 1 -2 1", ("string", "7.4.0"), Run(memcached::get)),
     row("memcached-set", 4, "write denyoom noscript fast", (1, 1, 1), "string",
-        "RW update 1 0 1", ("string", "7.4.0"), Run(memcached::set)),
+        "RW access update variable_flags 1 0 1", ("string", "7.4.0"), Run(memcached::set)),
     row("memcached-update", -3, "write noscript fast", (1, -2, 1), "string",
         "RW access update 1 -2 1", ("string", "7.4.0"), Run(memcached::update)),
     row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),

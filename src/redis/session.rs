@@ -112,8 +112,8 @@ impl Session {
         let mut prefetched = 0;
         loop {
             loop {
-                if self.redis.common.users.has_meters() {
-                    Box::pin(self.await_turn(reader.rest().len())).await;
+                if self.redis.common.users.has_meters() && !Box::pin(self.await_turn(reader.rest().len())).await {
+                    return End::Broken;
                 }
                 let is_far =
                     self.dispatcher.access.has_databases_elsewhere && !reader.rest().is_empty() && self.dispatcher.blocking.again.is_none();

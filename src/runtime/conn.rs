@@ -345,10 +345,15 @@ impl Conn {
     /// Whether another request may be accepted.
     #[inline]
     pub fn has_room(&self) -> bool {
-        let bytes = self.out_bytes();
-        (bytes < CONNECTION_OUT_BYTES_FREE || bytes < self.out_max())
+        self.has_room_to_answer()
             && self.pending.get() < CONNECTION_REQUESTS_MAX
             && self.kept.get() + FRAME_BYTES_MAX <= CONNECTION_BYTES_MAX
+    }
+
+    #[inline(always)]
+    pub fn has_room_to_answer(&self) -> bool {
+        let bytes = self.out_bytes();
+        bytes < CONNECTION_OUT_BYTES_FREE || bytes < self.out_max()
     }
 
     /// Waits until another request may be accepted, or the connection is closed.

@@ -6,9 +6,12 @@ use ringkv_base::limits::CORE_CONNECTIONS_MAX;
 use ringkv_io::Socket;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 /// The last connections of a core are for administrators, and for other nodes.
 const RESERVED: usize = 64;
+/// A connection among them has so long to log in.
+pub const LOGIN_TIME: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Default)]

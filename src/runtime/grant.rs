@@ -4,11 +4,15 @@ use crate::Common;
 use ringkv_acl::UserId;
 use ringkv_acl::audit::Deed;
 use ringkv_acl::log::Refused;
-use ringkv_acl::rights::Places;
+use ringkv_acl::rights::{ANY_WRITE, Places};
 use ringkv_acl::selector::{AclRequest, Denial};
 use ringkv_acl::user::User;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES};
 use ringkv_io::SocketAddr;
+use std::sync::Arc;
+
+/// A half-full core takes no further connection of a user with limits who has about so many at the node.
+const LIMITED_CONNECTIONS_MAX: usize = 1000;
 
 /// What one user may do now. A deleted user may do nothing.
 #[derive(Clone, Copy)]
@@ -73,10 +77,11 @@ impl Grant<'_> {
     /// Records a refusal, and returns its sentence.
     pub fn deny(self, request: AclRequest<'_>, denial: Denial, Asker { context, client, from }: Asker<'_>) -> String {
         let ((reason, object), user) = (denial.object(request), &self.common.users.name(self.user));
+        let name = if std::ptr::eq(request.right, &ANY_WRITE) { "a write" } else { request.row.name };
         let what = match (reason, request.namespace) {
-            ("key", namespace) => format!("{} of the key {} in {}", request.row.name, shown(object), namespace.unwrap_or("the databases")),
-            ("command", _) => request.row.name.to_owned(),
-            _ => format!("{} in the {reason} {}", request.row.name, shown(object)),
+            ("key", namespace) => format!("{name} of the key {} in {}", shown(object), namespace.unwrap_or("the databases")),
+            ("command", _) => name.to_owned(),
+            _ => format!("{name} in the {reason} {}", shown(object)),
         };
         let deed = Deed { user: shown(user), from: from.map_or("a script".to_owned(), |from| from.ip().to_string()), what };
         self.common.users.refuse(&Refused { reason, context, object, user, client }, deed, self.common.io.wall_ms());
@@ -91,7 +96,11 @@ impl Grant<'_> {
 
     /// Whether this core has room for the user's new connection, which it has counted already.
     pub fn may_connect(self) -> bool {
-        !self.common.connections.is_in_reserve() || self.has(User::is_administrator)
+        // Each connection of a user with limits holds his meter, and so does each core.
+        let has_many = || self.common.users.meter(self.user).is_some_and(|meter| Arc::strong_count(&meter) > LIMITED_CONNECTIONS_MAX);
+        let connections = &self.common.connections;
+        let is_crowded = connections.is_in_reserve() || connections.count() > CORE_CONNECTIONS_MAX / 2 && has_many();
+        !is_crowded || self.has(User::is_administrator)
     }
 
     /// Whether the user exists and meets a condition.

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.harness.nodes import Node, cluster, join
-from tests.harness.processes import CPUS, attempt, built, options, run_test, scope, wait_for
+from tests.harness.processes import CPUS, attempt, built, new_path, options, run_test, scope, wait_for
 from tests.harness.resp import Connection
 from tests.ringkv_client import Client, Error
 
@@ -116,14 +116,43 @@ def debts() -> None:
         else:
             links[0].call(load)
         with ThreadPoolExecutor(1) as pool:
-            waiting = pool.submit(native.ping)
+            assert native.ping(), "a client can tell a slowed node from a dead one"
+            waiting = pool.submit(native.redis, "ping")
             links[1].send(["ping"])
             assert all(not answer.is_error for answer in redis_as(node, "other").pipeline(["incr count"] * 1000))
             assert not select.select([links[1].socket], [], [], 0.5)[0] and not waiting.done(), "a user in debt waits on all ports"
             admin.call("acl setuser debtor maxbytes:none")
             assert links[1].read().text == b"PONG" and waiting.result()
+    add_user(node, "debtor", "maxbytes:1000")
+    assert redis_as(node, "debtor").call(["set", "upload", "x" * 2_000_000]) == b"OK", "a large request runs before it is paid"
+    try:
+        Client(node.host, node.port, PASSWORD.encode(), deadline_ms=200, user="debtor").put(b"late", b"x")
+        raise AssertionError("a request has run in debt")
+    except Error as error:
+        assert "past his limit" in str(error) and node.client().get(b"late") is None
     add_user(node, "debtor", "maxbytes:1MiB maxrequests:2k")
     assert b"maxrequests:2000 maxbytes:1048576" in node.restart().redis().ask("acl getuser debtor").raw
+
+
+@scope()
+def impatience() -> None:
+    """Clients that give up or try again must not starve themselves, nor keep connections."""
+    nodes = cluster(3, "--vnodes", 16)
+    add_user(nodes[0], "slow", "~* +@all maxrequests:20")
+    for node in nodes:
+        redis_as(node, "slow").close()
+    (password := new_path("password")).write_text(PASSWORD)
+    nodes[0].tool("put", "key", "value", "--user", "slow", "--secret-file", password)
+    add_user(nodes[0], "slow", "maxrequests:none maxbytes:10")
+    nodes[0].redis().call(["set", "large", "x" * 100_000])
+    redis_as(nodes[0], "slow").call("get large")
+    for _ in range(20):
+        (link := redis_as(nodes[0], "slow")).send(["set", "dropped", "x"])
+        link.close()
+    admin = nodes[0].redis()
+    wait_for("the closed connections are gone", lambda: admin.ask("client list").raw.count(b"user=slow") <= 1)
+    admin.call("acl setuser slow maxbytes:none")
+    assert admin.call("exists dropped") == b"0"
 
 
 @scope()
@@ -133,8 +162,13 @@ def reserve() -> None:
     connections_max = int(admin.ask("config get maxclients").leaves()[1])
     add_user(node, "tenant", "~* +@read")
     add_user(node, "boss", "role:admin")
+    add_user(node, "limited", "~* +@read maxrequests:1m")
     admin.call("acl setuser default off")
     crowd = []
+    while not (link := Connection(node.redis_port)).ask(f"auth limited {PASSWORD}").is_error:
+        crowd.append(link)
+    link.close()
+    assert connections_max // 2 - 8 < len(crowd) <= connections_max // 2, "a user with limits leaves half to the others"
     while not (answer := (link := Connection(node.redis_port)).ask(f"auth tenant {PASSWORD}")).is_error:
         crowd.append(link)
     assert b"max number of clients" in answer.raw and connections_max - RESERVED - 8 < len(crowd) < connections_max - RESERVED
@@ -145,6 +179,8 @@ def reserve() -> None:
         assert "too many clients" in str(error)
     strangers = [socket.create_connection((node.host, node.redis_port), 60) for _ in range(RESERVED)]
     assert all(b"max number of clients" in stranger.recv(100) and not stranger.recv(1) for stranger in strangers)
+    strangers = [socket.create_connection((node.host, node.port), 8) for _ in range(RESERVED // 2)]
+    assert not any(stranger.recv(1) for stranger in strangers), "they end before the usual time for a hello"
     assert native_as(node, "boss").ping() and redis_as(node, "boss").call("acl deluser tenant") == b"1"
 
 
@@ -202,7 +238,7 @@ def audit() -> None:
         assert len(entries(node.restart(), "changes.log")) >= count
 
 
-PARTS = {part.__name__: part for part in (rates, rates_in_a_cluster, debts, reserve, audit)}
+PARTS = {part.__name__: part for part in (rates, rates_in_a_cluster, debts, impatience, reserve, audit)}
 
 
 def test(given: argparse.Namespace) -> None:

@@ -92,7 +92,7 @@ scripts! {
     flipped_bits: "python3 -m tests.faults.heal", [];
     rights_at_a_lone_node: "python3 -m tests.faults.rights alone", [];
     rights_in_a_cluster: "python3 -m tests.faults.rights cluster", [];
-    limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts reserve", [];
+    limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts impatience reserve", [];
     sizes_alone: "python3 -m tests.faults.sizes counts alone sampled backups", [];
     sizes_in_a_cluster: "python3 -m tests.faults.sizes replicas", [];
     audit_log: "python3 -m tests.faults.tenants audit", [];

@@ -195,6 +195,7 @@ impl CommandSpec {
                 Action::Set if !has(&["get", "ifeq", "ifne", "ifdeq", "ifdne"]) => "OW update",
                 Action::Bitfield if !has(&["set", "incrby"]) => "RO access",
                 Action::Set | Action::Bitfield => "RW access update",
+                _ if self.name == "memcached-set" && args.get(2).is_some_and(crate::memcached::only_stores) => "RW update",
                 _ => group.flags,
             };
             let places = group.places(args);

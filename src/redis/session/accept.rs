@@ -15,7 +15,7 @@ use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_keyspace::figures::Count;
 use ringkv_runtime::conn::Conn;
-use ringkv_runtime::connections::Counted;
+use ringkv_runtime::connections::{Counted, LOGIN_TIME};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::{Letter, Mail};
 use ringkv_runtime::refusals::Reason;
@@ -26,8 +26,6 @@ use std::time::Duration;
 
 /// While a core takes no more connections, one that is to move there looks again after this long.
 const MOVE_PAUSE: Duration = Duration::from_millis(1);
-/// A connection among the reserved ones has so long to log in as an administrator.
-const LOGIN_TIME: Duration = Duration::from_secs(1);
 const GOODBYE_TIME: Duration = Duration::from_millis(100);
 
 const NO_PASSWORD: &str = "DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \

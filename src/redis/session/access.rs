@@ -115,6 +115,10 @@ impl Access {
 
     /// Records a denied command in ACL LOG, and returns the error for the client.
     pub(super) fn denial(&self, row: &CommandSpec, args: Args<'_>, is_in_transaction: bool) -> String {
+        // A memcached request that needs no data travels as a PING, and gets its answer all the same.
+        if row.name == "ping" && matches!(self.client.about.borrow().port, Port::Memcached { .. }) {
+            return "NOPERM".to_owned();
+        }
         let context = if is_in_transaction { "multi" } else { "toplevel" };
         self.with_acl_request(row, args, |acl_request| {
             let denial = self.grant().check(acl_request).err().unwrap_or(Denial::Command);

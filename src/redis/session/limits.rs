@@ -2,6 +2,11 @@
 
 use super::Session;
 use ringkv_acl::meter::Use;
+use ringkv_io::signal::race;
+use std::time::Duration;
+
+/// A client that has ended its stream may still read. If its turn is further away, it has most likely given up.
+const HALF_CLOSED_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What a session has run or received, and has not charged yet.
 #[derive(Default)]
@@ -13,8 +18,8 @@ pub(super) struct Owed {
 }
 
 impl Session {
-    /// Charges what has run, and the next request if there is one. That then waits for its turn.
-    pub(super) async fn await_turn(&mut self, unread_bytes: usize) {
+    /// Charges what has run, and the next request if there is one. That then waits for its turn. Returns false if the session must end.
+    pub(super) async fn await_turn(&mut self, unread_bytes: usize) -> bool {
         let has_input = unread_bytes > 0;
         let (common, user) = (&self.redis.common, self.client.about.borrow().user);
         let Owed { requests, bytes, is_next_charged } = std::mem::take(&mut self.owed);
@@ -23,16 +28,31 @@ impl Session {
         let (requests, bytes, is_next_charged) = if is_new { (0, unread_bytes as u64, false) } else { (requests, bytes, is_next_charged) };
         self.owed.is_next_charged = has_input || is_next_charged && requests == 0;
         let requests = requests + u64::from(self.owed.is_next_charged) - u64::from(is_next_charged);
+        // A request that is still arriving has had its turn.
+        let must_wait = has_input && requests > 0;
         let turn = common.charge(&self.client.conn, user, Use { requests, bytes });
         self.round.size.commands_max = self.client.conn.meter.borrow().as_ref().map(|meter| meter.batch_max());
-        if let Some(turn) = turn.filter(|_| has_input) {
+        if let Some(turn) = turn.filter(|_| must_wait) {
             self.dispatcher.responder.deliver_published().await;
             self.redis.profiler.settle(&self.client.meter);
             self.dispatcher.responder.output.give();
-            common.await_turn(&self.client.conn, turn).await;
+            let conn = &self.client.conn;
+            let abandon = async {
+                conn.ended().await;
+                if turn > common.io.now().plus(HALF_CLOSED_WAIT_MAX) {
+                    conn.meter.borrow().iter().for_each(|meter| meter.refund_request());
+                    conn.close();
+                }
+                std::future::pending::<()>().await;
+            };
+            race(common.await_turn(conn, turn), abandon).await;
+            if conn.closed.get() {
+                return false;
+            }
             self.client.asked.set(common.io.now());
             self.client.meter.begin(common.io.now());
         }
+        true
     }
 
     /// Whether a run of batches must return to the session's loop after each.

@@ -3,6 +3,7 @@
 //! A request counts as the command of Redis that does the same, so one set of rules holds for all ports.
 
 use super::operations::{ANY_USER, Catalog, CatalogRow, MONITORS, Need, OPERATES, SNAPSHOTS, need_of_cells, need_of_cluster};
+use super::route::RequestFrame;
 use super::shard::Shard;
 use super::stamp::keys_to_stamp;
 use ringkv_acl::commands::row_named;
@@ -16,16 +17,28 @@ use ringkv_regions::wire::Wire;
 use ringkv_regions::words::Ask;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::grant::{Asker, Grant};
+use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::call::CANCEL;
-use ringkv_wire::command::{Call, Command, Request};
+use ringkv_wire::command::{Call, Command, ErrorCode, Request};
 use ringkv_wire::native::WireError;
 use ringkv_wire::resp::OwnedArgs;
 use ringkv_wire::transaction::{is_transaction, split};
+use std::rc::Rc;
 
-/// # Errors
-/// Why the connection's user may not ask this.
-#[inline]
-pub(super) fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<'_>, WireError>) -> Result<(), String> {
+/// Counts and runs a client's request, which is pending at its connection.
+#[inline(always)]
+pub(super) fn run_if_allowed(shard: &Rc<Shard>, conn: &Rc<Conn>, id: u64, asked: &RequestFrame<'_>) {
+    super::usage::begin(&shard.common, conn, (id, asked.form.kind), asked.request.as_ref().ok());
+    shard.common.stats.request(asked.form.kind);
+    let ticket = Ticket { origin: Origin::Connection(conn.clone()), id };
+    match check_rights(shard, conn, &asked.request) {
+        Ok(()) => shard.handle_asked(ticket, asked),
+        Err(why) => shard.common.fail(&ticket, ErrorCode::Unauthorized, &why),
+    }
+}
+
+#[inline(always)]
+fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<'_>, WireError>) -> Result<(), String> {
     let (Some((user, from)), Ok(request)) = (conn.login.get(), request) else { return Ok(()) };
     let grant = shard.common.grant(user);
     if grant.is_unbounded() { Ok(()) } else { Gate { shard, grant, from }.check(request) }
@@ -38,6 +51,7 @@ struct Gate<'a> {
 }
 
 impl Gate<'_> {
+    #[inline(never)]
     fn check(&self, request: &Request<'_>) -> Result<(), String> {
         let table = self.shard.common.namespaces();
         let namespace = match table.meant_by(request.namespace) {

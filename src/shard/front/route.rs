@@ -50,6 +50,10 @@ impl<'a> RequestFrame<'a> {
         RequestFrame { form, body, token: key.map_or(0, token_of), request }
     }
 
+    pub(super) fn body(&self) -> &[u8] {
+        self.body
+    }
+
     /// The size of the frame's body.
     pub(crate) fn body_bytes(&self) -> usize {
         self.body.len()

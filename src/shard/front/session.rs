@@ -1,15 +1,14 @@
 //! Connections of the native protocol. Core 0 accepts them, reads the hello, and hands each to the core that it asks for. There, one task
 //! per connection reads its requests.
 
-use super::rights::check_rights;
+use super::limited::Queue;
+use super::rights::run_if_allowed;
 use super::route::RequestFrame;
 use super::shard::Shard;
 use super::welcome::welcome;
 use arrayvec::ArrayVec;
 use ringkv_acl::UserId;
-use ringkv_acl::meter::Use;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, UNFINISHED_BYTES_FREE};
-use ringkv_base::time::Mono;
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::SocketAddr;
 use ringkv_io::tls::PLAIN_REFUSED;
@@ -20,13 +19,12 @@ use ringkv_quorum::replicate;
 use ringkv_quorum::replicate::FirstFrame;
 use ringkv_redis::session::call::end_calls;
 use ringkv_runtime::conn::Conn;
-use ringkv_runtime::connections::Counted;
+use ringkv_runtime::connections::{Counted, LOGIN_TIME};
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::priority::Priority;
 use ringkv_runtime::mailbox::{Greeting, Mail, PeerConnection};
 use ringkv_runtime::pressure::{Cut, verdicts};
 use ringkv_runtime::refusals::Reason;
-use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_runtime::tls_acceptor::{Dealt, Entered};
 use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
 use ringkv_wire::frame::{FrameError, FrameReader, Frames, HEADER_BYTES};
@@ -84,7 +82,7 @@ pub(crate) async fn greet_dealt(shard: Rc<Shard>, Dealt { parcel, from, port }: 
 async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
     let io = shard.common.io.clone();
     let _counted = Counted::new(&shard.common);
-    let until = io.now().plus(Duration::from_millis(HELLO_MS_MAX));
+    let until = io.now().plus(if shard.common.connections.is_in_reserve() { LOGIN_TIME } else { Duration::from_millis(HELLO_MS_MAX) });
     let Some(Some(Entered { mut said, is_refused })) =
         within(&io, until, Box::pin(shard.common.tls_acceptor.enter(&shard.common, &socket, from))).await
     else {
@@ -258,11 +256,14 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
     conn.is_client.set(true);
     conn.login.set(Some(greeting.login));
+    conn.meter.replace(shard.common.users.meter(greeting.login.0));
     welcome(shard, &conn, greeting.id, greeting.wants, greeting.login.1.ip());
     shard.common.mark_dirty(&conn);
     shard.common.connections.add(&conn, &socket);
-    let is_whole = read(shard, &socket, &conn, rest).await;
+    let queue = Rc::<Queue>::default();
+    let is_whole = read(shard, &socket, &conn, &queue, rest).await;
     conn.input.resize(0);
+    conn.drained.until(|| !is_whole || !queue.is_busy()).await;
     end_calls(&shard.redis, &conn);
     shard.lanes.end_connection(conn.calls_as.get());
     if is_whole {
@@ -282,13 +283,13 @@ struct Intake {
     /// About how much of a large request has arrived.
     arrived_bytes: usize,
     priority: Priority,
-    /// So many of the next requests are charged to the user's limits already.
-    charged: usize,
+    queue: Rc<Queue>,
 }
 
 /// Reads and runs requests. Returns true if the client ended its stream, and false if the connection failed or was closed.
-async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>) -> bool {
-    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), arrived_bytes: 0, priority: Priority::default(), charged: 0 };
+async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, queue: &Rc<Queue>, rest: Vec<u8>) -> bool {
+    let mut intake =
+        Intake { reader: FrameReader::new(FRAME_BYTES_MAX), arrived_bytes: 0, priority: Priority::default(), queue: queue.clone() };
     if !take_in(shard, conn, &mut intake, &rest).await {
         return false;
     }
@@ -315,14 +316,13 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
     conn.awaits_input.set(false);
     let (mut frames, mut reserved) = (intake.reader.feed(chunk), None);
     loop {
-        match carry_out(shard, conn, reserved.take(), (&mut intake.priority, &mut intake.charged), &mut frames) {
+        match carry_out(shard, conn, reserved.take(), (&mut intake.priority, &intake.queue), &mut frames) {
             ChunkEnd::End => break,
             ChunkEnd::Closed => return false,
             ChunkEnd::Lost(error) => {
                 say_goodbye(shard, conn, &error).await;
                 return false;
             }
-            ChunkEnd::Slowed { turn } => Box::pin(shard.common.await_turn(conn, turn)).await,
             ChunkEnd::Full { bytes } => {
                 conn.room().await;
                 reserved = Box::pin(conn.room_to_keep(bytes)).await;
@@ -342,10 +342,6 @@ enum ChunkEnd {
     Full {
         bytes: usize,
     },
-    /// The user is past his limits.
-    Slowed {
-        turn: Mono,
-    },
     Lost(FrameError),
     Closed,
 }
@@ -355,7 +351,7 @@ fn carry_out(
     shard: &Rc<Shard>,
     conn: &Rc<Conn>,
     mut reserved: Option<Lease>,
-    (priority, charged): (&mut Priority, &mut usize),
+    (priority, queue): (&mut Priority, &Rc<Queue>),
     frames: &mut Frames<'_>,
 ) -> ChunkEnd {
     loop {
@@ -370,53 +366,32 @@ fn carry_out(
                 None => break,
             }
         }
-        if shard.common.users.has_meters()
-            && let Some(turn) = charge(shard, conn, &ahead, charged)
-        {
-            *frames = at;
-            return ChunkEnd::Slowed { turn };
-        }
+        let is_limited = queue.is_needed(shard, conn);
         let here = |key: &KeyRef<'_>| shard.common.owner(key.token) == shard.common.core();
         shard.common.engine.prefetch(ahead.iter().filter_map(|(_, asked)| asked.lookup()).filter(here));
-        let mut left = ahead.iter();
-        while let Some((id, asked)) = left.next() {
+        for (id, asked) in &ahead {
             let bytes = asked.body_bytes();
             if conn.closed.get() {
                 return ChunkEnd::Closed;
             }
             let reserved = reserved.take();
             if !conn.has_room() || reserved.is_none() && !conn.may_keep(bytes) {
-                (*frames, *charged) = (at, 1 + left.len());
+                *frames = at;
                 return ChunkEnd::Full { bytes };
             }
             at.next();
             conn.incoming.set(None);
             conn.input.resize(0);
             conn.begin_request();
-            super::usage::begin(&shard.common, conn, (*id, asked.form.kind), asked.request.as_ref().ok());
             priority.note(matches!(&asked.request, Ok(request) if matches!(request.command, Command::Get { .. })));
-            shard.common.stats.request(asked.form.kind);
-            let ticket = Ticket { origin: Origin::Connection(conn.clone()), id: *id };
-            match check_rights(shard, conn, &asked.request) {
-                Ok(()) => shard.handle_asked(ticket, asked),
-                Err(why) => shard.common.fail(&ticket, ErrorCode::Unauthorized, &why),
-            }
+            if is_limited { queue.take(shard, conn, *id, asked) } else { run_if_allowed(shard, conn, *id, asked) }
         }
-        *charged = 0;
         match error {
             Some(error) => return ChunkEnd::Lost(error),
             None if !ahead.is_full() => return ChunkEnd::End,
             None => {}
         }
     }
-}
-
-/// Charges the requests behind the first `charged` ones to the connection's user. Returns their turn, if they must wait.
-#[inline(never)]
-fn charge(shard: &Shard, conn: &Conn, ahead: &[(u64, RequestFrame<'_>)], charged: &mut usize) -> Option<Mono> {
-    let new = ahead.get(std::mem::replace(charged, ahead.len())..).filter(|new| !new.is_empty())?;
-    let bytes = new.iter().map(|(_, asked)| (HEADER_BYTES + asked.body_bytes()) as u64).sum();
-    shard.common.charge(conn, conn.login.get()?.0, Use { requests: new.len() as u64, bytes })
 }
 
 /// Waits for memory for the next bytes of a large request.

@@ -133,6 +133,9 @@ impl Namespace {
                         last = error.to_string();
                         break;
                     }
+                    Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) => {
+                        return Err(format!("the keys of {} cannot be listed: {error}", self.name));
+                    }
                     Err(error) => last = error.to_string(),
                 }
             }
