@@ -4,7 +4,7 @@ use crate::Common;
 use ringkv_acl::UserId;
 use ringkv_acl::audit::Deed;
 use ringkv_acl::log::Refused;
-use ringkv_acl::rights::{ANY_WRITE, Places};
+use ringkv_acl::rights::Places;
 use ringkv_acl::selector::{AclRequest, Denial};
 use ringkv_acl::user::User;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES};
@@ -30,6 +30,8 @@ pub struct Asker<'a> {
     pub client: &'a str,
     /// None: a script, which may run on another node than its client.
     pub from: Option<SocketAddr>,
+    /// Its name for the audit log, if it only counts as the command that was checked.
+    pub operation: Option<&'a str>,
 }
 
 /// A name for the audit log.
@@ -75,9 +77,9 @@ impl Grant<'_> {
     }
 
     /// Records a refusal, and returns its sentence.
-    pub fn deny(self, request: AclRequest<'_>, denial: Denial, Asker { context, client, from }: Asker<'_>) -> String {
+    pub fn deny(self, request: AclRequest<'_>, denial: Denial, Asker { context, client, from, operation }: Asker<'_>) -> String {
         let ((reason, object), user) = (denial.object(request), &self.common.users.name(self.user));
-        let name = if std::ptr::eq(request.right, &ANY_WRITE) { "a write" } else { request.row.name };
+        let name = operation.unwrap_or(request.row.name);
         let what = match (reason, request.namespace) {
             ("key", namespace) => format!("{name} of the key {} in {}", shown(object), namespace.unwrap_or("the databases")),
             ("command", _) => name.to_owned(),

@@ -196,7 +196,7 @@ struct UserRules {
 impl Rules for UserRules {
     fn check(&self, row: &CommandSpec, args: Args<'_>, is_logged: bool) -> Result<(), String> {
         let (grant, request) = (self.common.grant(self.user), AclRequest::new(row, args, self.namespace.as_deref()));
-        let asker = Asker { context: "lua", client: &self.client, from: None };
+        let asker = Asker { context: "lua", client: &self.client, from: None, operation: None };
         grant.check(request).map_err(|denial| if is_logged { grant.deny(request, denial, asker) } else { String::new() })
     }
 

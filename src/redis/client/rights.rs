@@ -3,6 +3,7 @@
 use crate::Redis;
 use crate::blocking::wait::Waiter;
 use crate::client::{Client, Port, Topic};
+use ringkv_acl::UserId;
 use ringkv_acl::selector::AclRequest;
 use ringkv_acl::user::User;
 use ringkv_command::table::{CommandSpec, How, find};
@@ -50,8 +51,13 @@ pub fn end_forbidden(redis: &Redis) {
 
 /// The client's user exists, and may have all that the client has subscribed to or monitors.
 pub(crate) fn may_stay(redis: &Redis, client: &Client) -> bool {
+    may_stay_as(redis, client, client.about.borrow().user)
+}
+
+/// The same for a user as whom the client logs in.
+pub(crate) fn may_stay_as(redis: &Redis, client: &Client, user: UserId) -> bool {
     let about = client.about.borrow();
-    redis.common.grant(about.user).has(|user| {
+    redis.common.grant(user).has(|user| {
         let allows = |(kind, name): &(Topic, Vec<u8>)| *kind == Topic::Prefix || has_channel(user, *kind, name);
         about.port == Port::Sentinel || about.all_names().iter().all(allows) && (!about.is_monitor || user.reads_everything())
     })

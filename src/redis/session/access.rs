@@ -2,6 +2,7 @@
 
 use super::output::{End, Output};
 use crate::Redis;
+use crate::client::rights::may_stay_as;
 use crate::client::{About, Client, Port};
 use crate::server::clients::line_of;
 use ringkv_acl::UserId;
@@ -123,7 +124,7 @@ impl Access {
         self.with_acl_request(row, args, |acl_request| {
             let denial = self.grant().check(acl_request).err().unwrap_or(Denial::Command);
             let from = Some(self.client.about.borrow().address).filter(|_| self.client.job.is_none());
-            let why = self.grant().deny(acl_request, denial, Asker { context, client: &self.line_for_log(), from });
+            let why = self.grant().deny(acl_request, denial, Asker { context, client: &self.line_for_log(), from, operation: None });
             format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
         })
     }
@@ -150,6 +151,9 @@ impl Access {
             self.redis.common.users.note_refused_login(name, from, ("toplevel", &self.line_for_log()), self.redis.common.io.wall_ms());
             "WRONGPASS invalid username-password pair or user is disabled."
         })?;
+        if !may_stay_as(&self.redis, &self.client, user) {
+            return Err("NOPERM this connection monitors, or has subscribed to, what that user may not see; send RESET first");
+        }
         if self.redis.common.grant(user).may_connect() { Ok(user) } else { Err(TOO_MANY_CLIENTS) }
     }
 

@@ -40,8 +40,8 @@ impl Responder {
     fn check_feed_reader(&self, args: Args<'_>) -> Done {
         let (grant, request) = (self.grant(), feed_request(args));
         let Err(denial) = grant.check(request) else { return Ok(()) };
-        let asker =
-            Asker { context: "toplevel", client: &line_of(&self.client, &self.redis), from: Some(self.client.about.borrow().address) };
+        let (client, from) = (&line_of(&self.client, &self.redis), Some(self.client.about.borrow().address));
+        let asker = Asker { context: "toplevel", client, from, operation: None };
         Err(format!("NOPERM {}", grant.deny(request, denial, asker)).into())
     }
 

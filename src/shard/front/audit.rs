@@ -56,7 +56,7 @@ pub(super) fn ticket_for(shard: &Rc<Shard>, ticket: &Ticket, command: &Command<'
     Some(Ticket { origin: Origin::Part(Rc::new(audited)), id: ticket.id })
 }
 
-fn change_of(command: &Command<'_>) -> Option<String> {
+pub(super) fn change_of(command: &Command<'_>) -> Option<String> {
     let name_of = |name: &str| shown(name.as_bytes());
     Some(match command {
         Command::NamespaceCreate { name, default_ttl_ms, durability } => {

@@ -2,6 +2,7 @@
 //!
 //! A request counts as the command of Redis that does the same, so one set of rules holds for all ports.
 
+use super::audit::change_of;
 use super::operations::{ANY_USER, Catalog, CatalogRow, MONITORS, Need, OPERATES, SNAPSHOTS, need_of_cells, need_of_cluster};
 use super::route::RequestFrame;
 use super::shard::Shard;
@@ -41,13 +42,14 @@ pub(super) fn run_if_allowed(shard: &Rc<Shard>, conn: &Rc<Conn>, id: u64, asked:
 fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<'_>, WireError>) -> Result<(), String> {
     let (Some((user, from)), Ok(request)) = (conn.login.get(), request) else { return Ok(()) };
     let grant = shard.common.grant(user);
-    if grant.is_unbounded() { Ok(()) } else { Gate { shard, grant, from }.check(request) }
+    if grant.is_unbounded() { Ok(()) } else { Gate { shard, grant, from, command: &request.command }.check(request) }
 }
 
 struct Gate<'a> {
     shard: &'a Shard,
     grant: Grant<'a>,
     from: SocketAddr,
+    command: &'a Command<'a>,
 }
 
 impl Gate<'_> {
@@ -128,14 +130,9 @@ impl Gate<'_> {
 
     fn ask(&self, request: AclRequest<'_>) -> Result<(), String> {
         self.grant.check(request).map_err(|denial| {
-            format!(
-                "NOPERM {}",
-                self.grant.deny(
-                    request,
-                    denial,
-                    Asker { context: "native", client: &format!("addr={}", self.from), from: Some(self.from) }
-                )
-            )
+            let operation = keys_to_stamp(self.command).map(|_| "a write".to_owned()).or_else(|| change_of(self.command));
+            let (client, operation) = (&format!("addr={}", self.from), operation.as_deref());
+            format!("NOPERM {}", self.grant.deny(request, denial, Asker { context: "native", client, from: Some(self.from), operation }))
         })
     }
 }

@@ -21,7 +21,7 @@ def test(given: argparse.Namespace) -> int:
         names = given.user or (IN_CLUSTER if part == "cluster" else [user.name for user in USERS])
         for user in (user for user in USERS if user.name in names):
             began = time.monotonic()
-            with scope(), workers(2) as (threads, _):
+            with workers(2) as (threads, _), scope():
                 (walk := Walk(user, NODES[part], threads)).run()
             figures = f"{len(walk.rows)} rows, {walk.requests} requests, {walk.accepted} accepted, {len(walk.findings.lines)} findings"
             print(f"{part}, {user.name} ({user.rules}): {figures}, {time.monotonic() - began:.0f} s")

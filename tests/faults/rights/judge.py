@@ -25,7 +25,7 @@ VARYING = [
     ("where nodes and leaders are", "", "sentinel master, sentinel masters, sentinel sentinels, sentinel get-master-addr-by-name"),
     ("figures of the whole node", "counts", "info, native info, tool info, sentinel info, memcached stats, page, cluster, tool cluster"),
     ("figures of the whole node", "counts", "dbsize, native call, native namespace_call, memory, latency, slowlog, acl|log, client|list"),
-    ("figures of the whole node", "counts", "listener monitor, feed status"),
+    ("figures of the whole node", "counts", "native cluster, listener monitor, feed status, database show, tool database show"),
     ("positions in the logs", "feed", "feed, cut, cells, tool backup, tool export, tool archive, tool feed, tool region, tool mirror"),
 ]
 SHOWS = "shows hidden data"
@@ -80,7 +80,8 @@ class Findings:
     def add(self, kind: str, step: Step, detail: str) -> None:
         group = kind, step.row
         self.counts[group] += 1
-        self.lines.setdefault(group, f"{self.user.name} | {step.road} | {str(step):.100} | {kind}: {detail}")
+        request = f"{step.row}: {step}" if step.road.port in ("native", "cells") else str(step)
+        self.lines.setdefault(group, f"{self.user.name} | {step.road} | {request:.100} | {kind}: {detail}")
 
     def show(self, lines_max: int) -> None:
         """Prints the first finding of each group, up to so many lines of each kind."""

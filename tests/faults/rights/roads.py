@@ -135,14 +135,26 @@ def send_resp(world: World, steps: Sequence[Step], port: int = 0) -> list[Reply]
 def send_calls(world: World, steps: Sequence[Step]) -> list[Reply]:
     replies, road = [], steps[0].road
     target = int(road.target) if road.port == "call" else world.ids[road.target]
-    # Calls behind a blocked one go on, and so do all calls in a quorum namespace.
-    is_ordered = keeps_order(road.place) or road.place not in world.user.writes
+
+    def frames(commands: list[Words]) -> list[bytes]:
+        return [call_frame(road.port, target, words) for words in commands]
+
+    def is_alone(step: Step) -> bool:
+        """Later calls overtake a blocked one, and any write in a quorum namespace."""
+        may_change = bool(tidying(world, step)) or not step.keys and "write" in step.traits and road.place in world.user.writes
+        return may_change and ("blocking" in step.traits or not keeps_order(road.place))
+
     with closing(Native(world.node.port, world.user.name, PASSWORD)) as connection:
-        for blocks, group in itertools.groupby(steps, lambda step: "blocking" in step.traits and road.place in world.user.writes):
-            asked = [[*wrapped(world, step), *tidying(world, step)] for step in group]
-            frames = [call_frame(road.port, target, words) for commands in asked for words in commands]
-            answers = iter(connection.pipeline(frames, WINDOW if is_ordered and not blocks else 1))
-            replies += [unless_untidy(next(answers), [next(answers) for _ in commands[1:]]) for commands in asked]
+        for alone, group in itertools.groupby(steps, is_alone):
+            if alone:
+                for step in group:
+                    reply = connection.ask(frames(wrapped(world, step))[0])
+                    tidy = [] if reply.is_refused and not keeps_order(road.place) else frames(tidying(world, step))
+                    replies.append(unless_untidy(reply, connection.pipeline(tidy, WINDOW if keeps_order(road.place) else 1)))
+                continue
+            asked = [frames(wrapped(world, step) + tidying(world, step)) for step in group]
+            answers = iter(connection.pipeline([one for some in asked for one in some], WINDOW))
+            replies += [unless_untidy(next(answers), [next(answers) for _ in some[1:]]) for some in asked]
     return replies
 
 

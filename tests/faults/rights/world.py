@@ -10,7 +10,7 @@ from tests.harness.processes import CPUS, PATIENCE_S, free_ports, new_path, wait
 from tests.harness.resp import Connection, encoded
 from tests.ringkv_client import Error
 
-from .data import FILLED_PLACES, FOREIGN, OWN, SLOT, Words, contents, marker
+from .data import FILLED_PLACES, FOREIGN, OWN, SLOT, Words, contents, is_hidden, marker
 from .native import Native, Reply, call_frame, cells, frame, sinks_of
 from .users import DATABASES, POLICIES, User
 
@@ -151,6 +151,8 @@ class World:
         client.socket.close()
         self.values |= {f"<id:{name}>": str(number) for name, number in self.ids.items()}
         self.values |= {"<slot>": str(SLOT), "<epoch>": str(client.server["epoch"])}
+        if not self.is_cluster:
+            self.cross_partitions()
         self.must(frame("snapshot", name=b"kept"))
         self.call("feed", "on")
         self.call("function", "load", library("mine", "new"))
@@ -158,6 +160,12 @@ class World:
         self.call("acl", "setuser", "default", f">{ADMIN_PASSWORD}")
         self.plant()
         self.await_nodes()
+
+    def cross_partitions(self) -> None:
+        """A node counts the commands over several partitions by the prefix of their keys."""
+        self.node.tool("database", "spread", 2)
+        prefix = marker(self.twin) if is_hidden(self.user, "2", marker(self.twin)) else "open"
+        self.write("2", [("del", *(f"{prefix}:{number}" for number in range(32)))])
 
     def await_nodes(self) -> None:
         """Waits until each node knows the user and shows the namespace shop."""

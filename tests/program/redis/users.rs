@@ -62,6 +62,13 @@ fn rules_hold_in_pipelines_scripts_and_transactions_on_every_core() {
 }
 
 #[test]
+fn a_monitor_cannot_log_in_as_a_user_who_may_not_see_all() {
+    let folder = Folder::new();
+    let node = start(&folder, &[]);
+    talk(&node, "acl setuser app on >word ~app:* +@read -> +OK; monitor -> +OK; auth app word -> NOPERM this connection monitors");
+}
+
+#[test]
 fn rules_name_namespaces_and_a_backup_needs_no_more_than_its_role() {
     let folder = Folder::new();
     let node = start(&folder, &[]);
