@@ -141,7 +141,10 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
                 out.int(row.database.map_or(-1, i64::from));
             }
         }
-        Catalog::Port => table.port_choice().iter().for_each(|choice| out.bulk(choice.as_word().as_bytes())),
+        Catalog::Port => match table.port_choice() {
+            Some(choice) => out.bulk(choice.as_word().as_bytes()),
+            None => out.null(),
+        },
         Catalog::ChoosePort => {
             choose_for_port(shard, PortChoice::of_word(words[1]).ok_or(NamespaceError::BadName.sentence())?, deadline).await?
         }

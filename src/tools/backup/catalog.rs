@@ -47,6 +47,10 @@ fn port_choice(client: &mut Client) -> Result<Option<Vec<u8>>, ClientError> {
 
 /// Gives the port the choice of the backup. A port that has made its own keeps that, because its clients rely on it.
 pub(super) fn restore_port_choice(job: &mut Job<'_>, client: &mut Client, name: &[u8]) {
+    // The backups of release 0.1.15 have this name if the port had made no choice.
+    if name == b"OK" {
+        return;
+    }
     let choose = |node: &mut Client| node.command(Command::Catalog { words: vec![b"port", name].into() }).map(drop);
     for waits in 0.. {
         match change(job.config, client, &choose) {

@@ -176,6 +176,16 @@ fn the_port_keeps_its_keys_when_a_strict_namespace_is_created() {
     }
 }
 
+#[test]
+fn a_restore_leaves_the_port_free_to_choose() {
+    let folder = Folder::new();
+    let (node, file) = (start(&folder, &one_core()), folder.path().join("backup"));
+    shell(&node, &format!("backup {}", file.display()));
+    shell(&node, &format!("restore {}", file.display()));
+    shell(&node, "namespace create locks --strict");
+    Typed::connect(node.slots).dialogue("set a 1 -> +OK");
+}
+
 /// Commit `194d8e0` wrote this folder with 16 vnodes, and was killed.
 const EARLIER_FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/strict_folder.tar.gz");
 /// The version that it gave the key `k29`.
