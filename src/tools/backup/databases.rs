@@ -79,6 +79,10 @@ pub(super) fn save_all(job: &mut Job<'_>, client: &mut Client, writer: &mut Writ
 
 /// Writes all keys of a database or a strict namespace.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, home: &Home, writer: &mut Writer<'_>) -> Result<(), String> {
+    // SCAN leaves out what its user may not see. RANDOMKEY is refused instead.
+    if let Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) = ask(client, home, &[b"randomkey"])? {
+        return Err(format!("{home}: {}", say(error)));
+    }
     let mut source = Source { client, home, has_pieces: true };
     let (mut cursor, mut pace) = (b"0".to_vec(), Pace::default());
     loop {

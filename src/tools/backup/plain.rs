@@ -103,7 +103,11 @@ struct Namespace {
 
 impl Namespace {
     fn open(config: &ClientConfig, row: &NamespaceInfo) -> Result<Namespace, String> {
-        let client = connect(config, &row.name)?;
+        let mut client = connect(config, &row.name)?;
+        // A scan leaves out what its user may not see. One with values is refused instead.
+        if let Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) = client.scan(0, b"", 1, true) {
+            return Err(format!("the keys of {} cannot be listed: {error}", row.name));
+        }
         let all = client.server().nodes.len().max(1);
         let level = if config.levels.read == Some(Level::All) { Level::All } else { Level::Quorum };
         let config = &ClientConfig { levels: LevelsAsked::both(level), ..config.clone() };
@@ -132,9 +136,6 @@ impl Namespace {
                     Err(error @ ClientError::TimedOut) => {
                         last = error.to_string();
                         break;
-                    }
-                    Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) => {
-                        return Err(format!("the keys of {} cannot be listed: {error}", self.name));
                     }
                     Err(error) => last = error.to_string(),
                 }

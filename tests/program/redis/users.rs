@@ -69,6 +69,23 @@ fn a_monitor_cannot_log_in_as_a_user_who_may_not_see_all() {
 }
 
 #[test]
+fn a_tool_that_needs_all_keys_fails_for_a_user_who_sees_only_some() {
+    let folder = Folder::new();
+    let node = start(&folder, &[]);
+    let [password, file] = ["password", "backup"].map(|name| folder.path().join(name).display().to_string());
+    std::fs::write(&password, "word").unwrap();
+    talk(&node, "acl setuser app on >word ~app:* +@read +@write -> +OK");
+    assert_eq!(node.run(&["ns", "create", "locks", "--strict"]).code, 0);
+    for name in ["default", "locks"] {
+        assert_eq!(node.run(&["put", "other", "1", "--namespace", name]).code, 0);
+        for words in [["backup", &file, "--namespace", name], ["ns", "empty", name, "--yes"]] {
+            let ended = node.run(&[&words[..], &["--user", "app", "--secret-file", &password]].concat());
+            assert!(ended.code == 1 && ended.err.contains("NOPERM"), "{words:?}: {ended:?}");
+        }
+    }
+}
+
+#[test]
 fn rules_name_namespaces_and_a_backup_needs_no_more_than_its_role() {
     let folder = Folder::new();
     let node = start(&folder, &[]);
