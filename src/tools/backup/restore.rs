@@ -53,7 +53,8 @@ struct Restore<'a, 'j> {
     ttl_covers_all: Vec<Vec<u8>>,
     /// The limits of size in the file, and those that are set at the end. Until then a limit would keep keys out.
     saved_max_sizes: Vec<(String, u64)>,
-    due_max_sizes: Vec<(String, u64)>,
+    /// Each with the limit that its namespace has meanwhile.
+    due_max_sizes: Vec<(String, u64, Option<u64>)>,
     /// The merge functions that a selection has left out, by name. A selected namespace may need one.
     functions: Vec<(String, Vec<u8>)>,
     /// These two wait for the end: a memory limit or the loss of a right would keep keys out.
@@ -274,13 +275,16 @@ impl Restore<'_, '_> {
         if present.is_some() && (brings_keys || wanted.is_none()) {
             present.take_if(|_| catalog::set_max_size(self.job.config, &mut self.client, name, None).is_ok());
         }
-        self.due_max_sizes.extend(wanted.filter(|_| wanted != present).map(|bytes| (name.to_owned(), bytes)));
+        self.due_max_sizes.extend(wanted.filter(|_| wanted != present).map(|bytes| (name.to_owned(), bytes, present)));
         Ok(())
     }
 
-    /// It runs after a failure too, so that no limit stays lifted.
+    /// It runs after a failure too, so that no limit stays lifted. A limit that somebody has set meanwhile stays.
     fn set_max_sizes(&mut self) {
-        for (name, bytes) in std::mem::take(&mut self.due_max_sizes) {
+        for (name, bytes, left) in std::mem::take(&mut self.due_max_sizes) {
+            if self.client.max_sizes().is_ok_and(|limits| limits.get(&name).copied() != left) {
+                continue;
+            }
             if let Err(why) = catalog::set_max_size(self.job.config, &mut self.client, &name, Some(bytes)) {
                 self.job.fail(&format!("the size limit of namespace {name}, {bytes} bytes,"), why);
             }
