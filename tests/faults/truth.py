@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import shutil
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -60,7 +61,8 @@ def private_files() -> None:
             assert any(path.iterdir()) and path.stat().st_mode & 0o777 == 0o755, path
             assert not (found := open_to_others(path)), f"others may use {found[:3]} in {path.name}"
         if not is_old:
-            # These are the modes of release 0.1.15.
+            # Release 0.1.15 had these modes, and no audit log.
+            shutil.rmtree(data / "audit", ignore_errors=True)
             for path in [*data.rglob("*"), *archive.rglob("*")]:
                 path.chmod(0o755 if path.is_dir() else 0o644)
             node.restart().await_answers("all")
