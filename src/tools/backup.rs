@@ -137,6 +137,13 @@ impl Namespace {
         Ok(all.partition(|namespace| namespace.policy.as_ref().is_some_and(PolicyInfo::is_strict)))
     }
 
+    /// Whether the user may list some of its keys. If he may not read all, the job reports that.
+    fn may_list(&self, job: &mut Job<'_>) -> Result<bool, String> {
+        let Some(why) = plain::refusal(job.config, &self.row, true)? else { return Ok(true) };
+        job.leave_out(&format!("what the user may not read of namespace {}", self.row.name), why);
+        Ok(plain::refusal(job.config, &self.row, false)?.is_none())
+    }
+
     /// Writes the records that precede its keys.
     fn begin(&self, job: &mut Job<'_>, writer: &mut Writer<'_>) -> Result<(), String> {
         job.tally.namespaces += 1;
@@ -202,8 +209,10 @@ pub fn save_some(
         }
     }
     for namespace in &others {
-        namespace.begin(job, &mut writer)?;
-        namespace.save_at_quorum(job, &mut writer)?;
+        if namespace.may_list(job)? {
+            namespace.begin(job, &mut writer)?;
+            namespace.save_at_quorum(job, &mut writer)?;
+        }
     }
     let needs_cut = only.is_none() || !strict.is_empty();
     let mut cut = if needs_cut { cut::Cut::take(job)? } else { None };
@@ -214,8 +223,10 @@ pub fn save_some(
         cut.save_all(job, &strict, &mut writer)?;
     } else {
         for namespace @ Namespace { row, .. } in &strict {
-            namespace.begin(job, &mut writer)?;
-            databases::save(job, &mut connect(config, &row.name)?, &Home::Namespace(row.name.clone()), &mut writer)?;
+            if namespace.may_list(job)? {
+                namespace.begin(job, &mut writer)?;
+                databases::save(job, &mut connect(config, &row.name)?, &Home::Namespace(row.name.clone()), &mut writer)?;
+            }
         }
         if only.is_none() {
             databases::save_all(job, &mut client, &mut writer)?;

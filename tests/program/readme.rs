@@ -193,7 +193,7 @@ impl Reader {
                 assert!(Command::new("kill").args(["-9", pid.expect("node 3 runs")]).status().is_ok_and(|status| status.success()));
             }
             ["loadgen", ..] if !Path::new(BINARY).with_file_name("loadgen").exists() => crate::skip::skip("loadgen is not built"),
-            ["ringkv" | "redis-cli" | "loadgen" | "du" | "dd" | "until", ..] => self.run(line)?,
+            ["ringkv" | "redis-cli" | "loadgen" | "du" | "dd" | "echo" | "until", ..] => self.run(line)?,
             _ => panic!("no test knows what this does: {line}"),
         }
         Ok(())

@@ -100,6 +100,7 @@ impl Base {
             if contents.logged.contains(&namespace.row.name) {
                 cells::save(job, &namespace.row.name, &mut writer)?;
             } else if contents.quorum_keys {
+                plain::need_all_keys(job.config, &namespace.row)?;
                 namespace.save_at_quorum(job, &mut writer)?;
             }
         }

@@ -48,15 +48,19 @@ pub(super) fn are_absent(error: &ClientError) -> bool {
 
 /// The databases that hold something.
 fn in_use(job: &mut Job<'_>, client: &mut Client) -> Result<Vec<u8>, String> {
-    let mut found = Vec::new();
+    let (mut found, mut is_reported) = (Vec::new(), false);
     for number in free_databases(client)? {
         match ask(client, &Home::Database(number), &[b"randomkey"])? {
             Ok(Data::Null) => {}
             Ok(_) => found.push(number),
             Err(error) if are_absent(&error) => break,
             Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) => {
-                job.leave_out("what Redis clients have stored", say(error));
-                break;
+                if !std::mem::replace(&mut is_reported, true) {
+                    job.leave_out("what the user may not read of the databases", say(error));
+                }
+                // SCAN shows a user with key patterns his own keys.
+                let page = ask(client, &Home::Database(number), &[b"scan", b"0", b"count", SCAN_KEYS])?.ok().and_then(scanned);
+                found.extend(page.filter(|(cursor, keys)| cursor != b"0" || !keys.is_empty()).map(|_| number));
             }
             Err(error) => return Err(format!("database {number}: {}", say(error))),
         }
@@ -79,10 +83,6 @@ pub(super) fn save_all(job: &mut Job<'_>, client: &mut Client, writer: &mut Writ
 
 /// Writes all keys of a database or a strict namespace.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, home: &Home, writer: &mut Writer<'_>) -> Result<(), String> {
-    // SCAN leaves out what its user may not see. RANDOMKEY is refused instead.
-    if let Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) = ask(client, home, &[b"randomkey"])? {
-        return Err(format!("{home}: {}", say(error)));
-    }
     let mut source = Source { client, home, has_pieces: true };
     let (mut cursor, mut pace) = (b"0".to_vec(), Pace::default());
     loop {

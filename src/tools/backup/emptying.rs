@@ -17,6 +17,7 @@ pub fn empty_namespace(config: &ClientConfig, name: &str, progress: &mut dyn FnM
     let Some(Namespace { row, .. }) = others.iter().find(|it| it.row.name == name) else {
         return ask(&mut client, &home, &[b"flushdb"])?.map(drop).map_err(|error| format!("{home} cannot be emptied: {}", say(error)));
     };
+    plain::need_all_keys(config, row)?;
     plain::each_key(config, row, &mut |client, keys| {
         for some in keys.chunks(TOGETHER_MAX) {
             let deletes =

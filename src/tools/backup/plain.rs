@@ -15,7 +15,18 @@ use std::ops::Range;
 /// Takes some keys, and a client of their namespace.
 type ShowKeys<'a> = dyn FnMut(&mut Client, &[Vec<u8>]) -> Result<(), String> + 'a;
 
-/// Shows all keys of a namespace that is not strict.
+/// Why the user may not scan a namespace. A scan leaves out the keys that he may not see, but one `with_values` is refused instead.
+pub(super) fn refusal(config: &ClientConfig, row: &NamespaceInfo, with_values: bool) -> Result<Option<String>, String> {
+    let error = connect(config, &row.name)?.scan(0, b"", 1, with_values).err();
+    Ok(error.filter(|error| matches!(error, ClientError::Failed { code: ErrorCode::Unauthorized, .. })).map(say))
+}
+
+/// Fails unless the user may read all keys.
+pub(super) fn need_all_keys(config: &ClientConfig, row: &NamespaceInfo) -> Result<(), String> {
+    refusal(config, row, true)?.map_or(Ok(()), |why| Err(format!("the keys of {} cannot be listed: {why}", row.name)))
+}
+
+/// Shows the keys of a namespace that is not strict, as far as the user may see them.
 pub(super) fn each_key(config: &ClientConfig, row: &NamespaceInfo, show: &mut ShowKeys<'_>) -> Result<(), String> {
     walk(Namespace::open(config, row)?, show)
 }
@@ -34,6 +45,7 @@ fn walk(mut namespace: Namespace, show: &mut ShowKeys<'_>) -> Result<(), String>
 
 /// It stops counting at `keys_max`.
 pub(super) fn count_keys(config: &ClientConfig, row: &NamespaceInfo, keys_max: usize) -> Result<usize, String> {
+    need_all_keys(config, row)?;
     let mut count = 0;
     let scanned = walk(Namespace { keys_max, ..Namespace::open(config, row)? }, &mut |_, keys| {
         count += keys.len();
@@ -103,11 +115,7 @@ struct Namespace {
 
 impl Namespace {
     fn open(config: &ClientConfig, row: &NamespaceInfo) -> Result<Namespace, String> {
-        let mut client = connect(config, &row.name)?;
-        // A scan leaves out what its user may not see. One with values is refused instead.
-        if let Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) = client.scan(0, b"", 1, true) {
-            return Err(format!("the keys of {} cannot be listed: {error}", row.name));
-        }
+        let client = connect(config, &row.name)?;
         let all = client.server().nodes.len().max(1);
         let level = if config.levels.read == Some(Level::All) { Level::All } else { Level::Quorum };
         let config = &ClientConfig { levels: LevelsAsked::both(level), ..config.clone() };

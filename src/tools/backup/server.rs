@@ -80,7 +80,13 @@ pub(super) fn restore_libraries(job: &mut Job<'_>, client: &mut Client, dump: &[
     }
     // One library that is refused must not keep the others out.
     for code in &codes {
-        match ask(client, &home, &[b"function", b"restore", &encode_libraries([&code[..]].into_iter()), b"replace"])? {
+        let dump = encode_libraries([&code[..]].into_iter());
+        // A new library needs fewer rights than one that replaces another.
+        let restored = match ask(client, &home, &[b"function", b"restore", &dump])? {
+            Err(_) => ask(client, &home, &[b"function", b"restore", &dump, b"replace"])?,
+            added => added,
+        };
+        match restored {
             Ok(_) => job.tally.libraries += 1,
             Err(error) => {
                 let first_line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();

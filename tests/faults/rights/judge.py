@@ -20,6 +20,7 @@ VARYING = [
     ("a random choice", "", "spop, srandmember, hrandfield, zrandmember, randomkey, acl|genpass, lolwut"),
     ("the clock", "", "time, lastsave, object|idletime, object|freq, xpending, xinfo|consumers"),
     ("versions, which come from the clock", "", "dump-piece, conflict siblings, tool siblings"),
+    ("how far the replicas are after 1 ms", "", "wait, waitaof"),
     ("the client's own connection", "", "client|id, client|info, hello, sentinel hello"),
     ("where nodes and leaders are", "", "role, cluster|nodes, cluster|shards, cluster|slots, cluster|links, cluster|info, catalog routes"),
     ("where nodes and leaders are", "", "sentinel master, sentinel masters, sentinel sentinels, sentinel get-master-addr-by-name"),

@@ -53,12 +53,13 @@ fn a_backup_names_what_its_user_may_not_read() {
     let (node, _, file, folder) = two_nodes();
     let mut keys = Keys::of_database(&node, 0);
     keys.lines("set open 1; set closed 1; acl setuser saver on >pw role:backup; acl setuser partial on >pw role:backup resetkeys ~open");
-    keys.lines("acl setuser earlier on >pw role:backup -acl|list -config|get -dump-piece");
+    keys.lines("acl setuser earlier on >pw role:backup -acl|list -config|get -dump-piece -cut");
     let password = folder.file("password", "pw").display().to_string();
     let save = |user, flags: &[&str]| word_with(&node, "backup", &file, &[&["--user", user, "--secret-file", &password], flags].concat());
     let [whole, partial, earlier] = ["saver", "partial", "earlier"].map(|user| save(user, &[]));
     assert!(whole.code == 0 && whole.err.contains("saved 2 keys") && whole.err.contains("4 users"), "{whole:?}");
-    assert!(partial.code == 1 && partial.err.contains("closed of database 0 is left out"), "{partial:?}");
+    assert!(partial.code == 1 && partial.err.contains("may not read of the databases is left out"), "{partial:?}");
+    assert!(partial.err.contains("saved 1 keys") && !partial.err.contains("closed"), "{partial:?}");
     assert!(earlier.code == 1 && earlier.err.contains("--no-users") && earlier.err.contains("--no-settings"), "{earlier:?}");
     // This user reads with DUMP, as everybody does at a node of an earlier release.
     let keys_only = save("earlier", &["--no-users", "--no-settings"]);

@@ -16,7 +16,7 @@ fn start(folder: &Folder, name: &str) -> Node {
 fn copy_both_ways(folder: &Folder, from: &Node, looks: &[&str]) -> u64 {
     let (into, file) = (start(folder, "into"), folder.path().join("saved").display().to_string());
     let (mut original, mut restored) = (Typed::connect(from.redis), Typed::connect(into.redis));
-    original.dialogue("acl setuser scanner on >pw role:backup resetkeys ~k:* -> +OK");
+    original.dialogue("acl setuser scanner on >pw role:backup -cut -> +OK");
     let (password, mut size) = (folder.file("password", "pw").display().to_string(), 0);
     for flags in [&[][..], &["--user", "scanner", "--secret-file", &password]] {
         let saved = word_with(from, "backup", &file, flags);
