@@ -155,7 +155,8 @@ def upgrade_at_once(nodes: list[Node], new: str, plan: Plan) -> None:
 
 def main(given: argparse.Namespace) -> int:
     old, new = os.path.abspath(given.old) if os.path.isfile(given.old) else program_of(given.old), built()
-    nodes = cluster(3, "--memory", "512MiB", "--redis-cluster-port", 0, program=[old])
+    # By itself the port would show database 0, which is spread before the histories make their namespace.
+    nodes = cluster(3, "--memory", "512MiB", "--redis-cluster-port", 0, "--redis-cluster-namespace", "accounts", program=[old])
     await_whole(nodes)
     fill(nodes[0], plan := SHORT if given.short else FULL)
     if [int(number) for number in release_of(old).split(".")] < [0, 1, 9]:
