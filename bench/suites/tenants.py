@@ -60,7 +60,7 @@ def tenants() -> None:
     for name in ("polite", "flood"):
         nodes[0].tool("ns", "create", name)
         rules = ["on", ">password", f"ns:{name}", "databases", "~*", "+@read", "+@write", "+@connection", "+info"]
-        nodes[0].tool("call", "acl", "setuser", name, *rules)
+        nodes[0].redis().call(["acl", "setuser", name, *rules])
     polite = [*login("polite", password), "--namespace", "polite", *keys_of(KEYS, 1024)]
     native = [*login("flood", password), "--namespace", "flood"]
     floods = {
@@ -78,7 +78,7 @@ def tenants() -> None:
     }
     finish(start_load(target_of(nodes), *polite, "--fill", "--pipeline", 16))
     for name, (flood, rule, limit) in floods.items():
-        nodes[0].tool("call", "acl", "setuser", "flood", "maxrequests:none", "maxbytes:none")
+        nodes[0].redis().call("acl setuser flood maxrequests:none maxbytes:none")
         finish(start_load(flood[0], *flood[1], "--fill", "--pipeline", 16))
-        nodes[0].tool("call", "acl", "setuser", "flood", rule)
+        nodes[0].redis().call(f"acl setuser flood {rule}")
         beside(nodes, polite, name, flood, limit)
