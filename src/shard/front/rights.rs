@@ -26,19 +26,40 @@ use ringkv_wire::resp::OwnedArgs;
 use ringkv_wire::transaction::{is_transaction, split};
 use std::rc::Rc;
 
-/// Counts and runs a client's request, which is pending at its connection.
+/// Shows that a connection's user may do everything. It holds for the requests that run at once, without a wait between them.
+#[derive(Clone, Copy)]
+pub(super) struct Unbounded(());
+
+impl Unbounded {
+    #[inline]
+    pub(super) fn of(shard: &Shard, conn: &Conn) -> Option<Unbounded> {
+        conn.login.get().is_none_or(|(user, _)| shard.common.grant(user).is_unbounded()).then_some(Unbounded(()))
+    }
+
+    /// As `run_if_allowed`.
+    #[inline(always)]
+    pub(super) fn run(self, shard: &Rc<Shard>, conn: &Rc<Conn>, id: u64, asked: &RequestFrame<'_>) {
+        shard.handle_asked(counted(shard, conn, id, asked), asked);
+    }
+}
+
 #[inline(always)]
-pub(super) fn run_if_allowed(shard: &Rc<Shard>, conn: &Rc<Conn>, id: u64, asked: &RequestFrame<'_>) {
+fn counted(shard: &Shard, conn: &Rc<Conn>, id: u64, asked: &RequestFrame<'_>) -> Ticket {
     super::usage::begin(&shard.common, conn, (id, asked.form.kind), asked.request.as_ref().ok());
     shard.common.stats.request(asked.form.kind);
-    let ticket = Ticket { origin: Origin::Connection(conn.clone()), id };
+    Ticket { origin: Origin::Connection(conn.clone()), id }
+}
+
+/// Counts and runs a client's request, which is pending at its connection.
+#[inline(never)]
+pub(super) fn run_if_allowed(shard: &Rc<Shard>, conn: &Rc<Conn>, id: u64, asked: &RequestFrame<'_>) {
+    let ticket = counted(shard, conn, id, asked);
     match check_rights(shard, conn, &asked.request) {
         Ok(()) => shard.handle_asked(ticket, asked),
         Err(why) => shard.common.fail(&ticket, ErrorCode::Unauthorized, &why),
     }
 }
 
-#[inline(always)]
 fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<'_>, WireError>) -> Result<(), String> {
     let (Some((user, from)), Ok(request)) = (conn.login.get(), request) else { return Ok(()) };
     let grant = shard.common.grant(user);
@@ -53,7 +74,6 @@ struct Gate<'a> {
 }
 
 impl Gate<'_> {
-    #[inline(never)]
     fn check(&self, request: &Request<'_>) -> Result<(), String> {
         let table = self.shard.common.namespaces();
         let namespace = match table.meant_by(request.namespace) {

@@ -2,7 +2,7 @@
 //! per connection reads its requests.
 
 use super::limited::Queue;
-use super::rights::run_if_allowed;
+use super::rights::{Unbounded, run_if_allowed};
 use super::route::RequestFrame;
 use super::shard::Shard;
 use super::welcome::welcome;
@@ -367,6 +367,7 @@ fn carry_out(
             }
         }
         let is_limited = queue.is_needed(shard, conn);
+        let unbounded = Unbounded::of(shard, conn).filter(|_| !is_limited);
         let here = |key: &KeyRef<'_>| shard.common.owner(key.token) == shard.common.core();
         shard.common.engine.prefetch(ahead.iter().filter_map(|(_, asked)| asked.lookup()).filter(here));
         for (id, asked) in &ahead {
@@ -384,7 +385,11 @@ fn carry_out(
             conn.input.resize(0);
             conn.begin_request();
             priority.note(matches!(&asked.request, Ok(request) if matches!(request.command, Command::Get { .. })));
-            if is_limited { queue.take(shard, conn, *id, asked) } else { run_if_allowed(shard, conn, *id, asked) }
+            match unbounded {
+                Some(unbounded) => unbounded.run(shard, conn, *id, asked),
+                None if is_limited => queue.take(shard, conn, *id, asked),
+                None => run_if_allowed(shard, conn, *id, asked),
+            }
         }
         match error {
             Some(error) => return ChunkEnd::Lost(error),

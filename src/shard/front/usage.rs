@@ -7,14 +7,19 @@ use ringkv_command::words::row_of;
 use ringkv_runtime::Common;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::usage::Target;
-use ringkv_wire::command::{Access, Call, Command, Request};
+use ringkv_wire::command::{Access, COMMANDS, Call, Command, Request};
 use ringkv_wire::resp::OwnedArgs;
+
+/// The kinds of their frames.
+const GET_AND_PUT: [u16; 2] = [COMMANDS[3].kind, COMMANDS[4].kind];
+const _: () = assert!(matches!((COMMANDS[3].name.as_bytes(), COMMANDS[4].name.as_bytes()), (b"get", b"put")));
 
 /// Counts a request that the connection has just begun. It is `None` if it cannot be decoded, and then has an unknown namespace.
 #[inline(always)]
 pub(super) fn begin(common: &Common, conn: &Conn, (id, kind): (u64, u16), request: Option<&Request<'_>>) {
     match request {
-        Some(Request { namespace, command: Command::Get { .. } | Command::Put(_), .. }) => {
+        // The kind is cheaper to test than the command.
+        Some(Request { namespace, .. }) if GET_AND_PUT.contains(&kind) => {
             conn.usage.begin(common, id, Target::Namespace(*namespace), || conn.pending());
             conn.usage.time(id, kind, common.io.now());
         }
