@@ -231,31 +231,32 @@ fn a_base_has_no_remains_of_expired_keys() -> Verdict {
     })
 }
 
-/// Sends commands once while the power fails. The feed must have them exactly if the data does.
-fn kill_during(source: &mut Source, operations: u64, lines: Vec<String>) -> Verdict {
+/// Sends commands once while the power fails. The feed must have them exactly if the data does. Returns whether they were answered.
+fn kill_during(source: &mut Source, operations: u64, lines: Vec<String>) -> Result<bool, String> {
     let commands = if lines.len() == 1 { vec![command(&lines[0])] } else { transaction(lines) };
     doom(source, operations);
-    source.talk(async move |link| link.attempt(&commands).await)?;
+    let reply = source.talk(async move |link| link.attempt(&commands).await)?;
     doom(source, u32::MAX.into());
-    source.take_base()
+    source.take_base().map(|()| reply.is_some())
 }
 
 #[test]
 #[ignore = "full tier"]
 fn a_large_commit_and_its_row_survive_together() -> Verdict {
     on_both(|source| {
-        let value = noise(&source.stage.world, 300_000);
-        for (round, operations) in [1, 3, 8, 20, 45, 70, 110, 160, 100_000, 100_000].into_iter().enumerate() {
+        let (value, mut answered, mut round) = (noise(&source.stage.world, 300_000), 0, 0);
+        let crashes = [1, 3, 8, 20, 45, 70, 110, 160];
+        // A later try has no crash, but it may call a node that is still down.
+        while round < crashes.len() || answered < 2 && round < 20 {
+            let operations = crashes.get(round).copied().unwrap_or(100_000);
             // Every second one stays in one partition.
             let names = keys().take(4).map(|key| format!("{}{key}", "{one}".repeat(round % 2)));
-            kill_during(
-                source,
-                operations,
-                names.map(|key| format!("hset {key} f {round}{value}")).chain(["rpush {one} x".into()]).collect(),
-            )?;
+            let lines = names.map(|key| format!("hset {key} f {round}{value}")).chain(["rpush {one} x".into()]).collect();
+            answered += usize::from(kill_during(source, operations, lines)?);
+            round += 1;
         }
         let sizes = Vec::from_iter(source.read(source.begin)?.changes().map(|(_, change)| change.effects().count()));
-        assert!((2..10).contains(&sizes.len()) && sizes.iter().all(|size| *size == 5), "{sizes:?}");
+        assert!((answered.max(2)..round).contains(&sizes.len()) && sizes.iter().all(|size| *size == 5), "{sizes:?} of {answered}");
         source.replay_into(0)
     })
 }

@@ -169,7 +169,7 @@ fn pipelined_calls_on_one_key_keep_their_order_also_while_keys_move() {
 #[test]
 #[ignore = "full tier"]
 fn a_write_that_is_repeated_at_another_node_counts_once_and_is_served_within_1500_ms() {
-    let (cluster, _) = cluster_of(3, 1);
+    let cluster = Directed::new(3, 1).with_spread_database();
     let world = &cluster.run.world;
     for (round, delay_us) in [0, 0, 0, 150, 400, 800, 1_500, 3_000, 50_000].into_iter().enumerate() {
         let (target, key) = (TARGETS[round % 3], format!("{{{round}}}"));
