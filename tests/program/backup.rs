@@ -224,7 +224,7 @@ fn databases_that_nobody_may_look_into_are_named_and_the_rest_is_saved() {
     node.client().put(b"key", b"value").expect("it is stored");
     let saved = word(&node, "backup", path.to_str().expect("plain names"));
     assert!(saved.code == 1 && saved.err.contains("saved 1 keys of 1 namespaces,"), "{saved:?}");
-    assert!(saved.err.contains("what Redis clients have stored is left out"), "{saved:?}");
+    assert!(saved.err.contains("may not read of the databases is left out"), "{saved:?}");
 }
 
 #[test]
