@@ -53,7 +53,7 @@ api() {
 }
 
 tests() {
-    cargo nextest --version >/dev/null 2>&1 || { echo "the full tier needs: cargo install --locked cargo-nextest" >&2 && exit 1; }
+    cargo nextest --version >/dev/null 2>&1 || { echo "the full tier needs cargo-nextest; see CONTRIBUTING.md" >&2 && exit 1; }
     run cargo test --quiet --locked --no-run --lib --test '*' --benches --examples || return
     local chosen=(--locked --cargo-quiet --lib --test '*' --run-ignored all "$@") part
     [ -n "$(cargo nextest list "${chosen[@]}")" ] || { echo "no test has such a name: $*" >&2 && exit 2; }

@@ -258,6 +258,9 @@ fn restore(
         for number in (0..16).filter(|number| put.rules_not_asked >> number & 1 == 1) {
             complain(&format!("database {number} is not spread as in the backup; --settings restores its rules"));
         }
+        if put.limits_not_asked > 0 {
+            complain(&format!("{} namespaces lack the size limit of the backup; --settings restores it", put.limits_not_asked));
+        }
         if put.users_not_asked > 0 {
             complain(&format!("the backup also has {} users; --users restores them", put.users_not_asked));
         }

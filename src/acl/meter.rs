@@ -122,9 +122,11 @@ impl Meter {
         Use { requests: requests.end_round(other_nodes), bytes: bytes.end_round(other_nodes) }
     }
 
-    /// The most requests that one connection runs at once. A longer burst would hold up other users.
+    /// The most requests that one connection runs at once. A longer burst would hold up other users. Nobody knows the bytes of its
+    /// answers before it has run, so it is short under a limit of bytes.
     pub fn batch_max(&self) -> usize {
-        if self.limits.requests == 0 { 16 } else { (self.limits.requests / BATCH_PER_SECOND).clamp(BATCH_MIN, 1024) as usize }
+        let most = if self.limits.bytes == 0 { 1024 } else { 16 };
+        (if self.limits.requests == 0 { most } else { (self.limits.requests / BATCH_PER_SECOND).clamp(BATCH_MIN, most) }) as usize
     }
 
     /// The user's limits have changed, so his debt is void.

@@ -927,6 +927,14 @@ impl<'a> Db<'a> {
         self.keys.size_refusal()
     }
 
+    /// For a command that Redis allows in a full database, when it is about to store a new or longer name.
+    ///
+    /// # Errors
+    /// The strict namespace has reached its limit of size.
+    pub(crate) fn need_room_for_name(&self) -> Result<(), CommandError> {
+        self.is_full().then(|| self.size_refusal()).flatten().map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
     pub fn want_libraries(&mut self) {
         self.keys.want(Space::Functions, Vec::new());
     }

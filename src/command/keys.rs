@@ -145,6 +145,9 @@ fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
     if from == to {
         return Ok(());
     }
+    if to.len() > from.len() {
+        db.need_room_for_name()?;
+    }
     if db.keys.are_together(from, to) {
         let due_ms = if let Taken::Collection(of, bytes) = &value.0 { due_of(*of, bytes).1 } else { 0 };
         let (roots, deadline_ms) = db.roots(from)?;

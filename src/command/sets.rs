@@ -101,6 +101,9 @@ pub(crate) fn smove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
         return Ok(());
     }
     if from != to {
+        if target.is_empty() {
+            db.need_room_for_name()?;
+        }
         source.remove(db, member)?;
         save_smaller(db, &source, from, "srem")?;
         let mut target = target;

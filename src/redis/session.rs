@@ -136,8 +136,8 @@ impl Session {
                 if let (None, Some(selected)) = (&again, &mut self.dispatcher.selected) {
                     prefetched = self.pipeline.prefetch(&selected.database, reader, prefetched);
                     let runner = &mut CommandRunner::new(&mut self.dispatcher.responder, selected);
-                    let bundled =
-                        self.pipeline.run_bundle(runner, &self.dispatcher.access, &self.dispatcher.transaction, reader, prefetched + 1);
+                    let count = self.round.size.commands_max.map_or(prefetched + 1, |commands_max| commands_max.min(prefetched + 1));
+                    let bundled = self.pipeline.run_bundle(runner, &self.dispatcher.access, &self.dispatcher.transaction, reader, count);
                     if bundled > 0 {
                         prefetched = prefetched + 1 - bundled;
                         self.end_batch(reader, bundled);

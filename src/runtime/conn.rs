@@ -92,6 +92,8 @@ pub struct Conn {
     pub login: Cell<Option<(UserId, SocketAddr)>>,
     /// Of its user, if he has limits. It is charged with all that the connection sends.
     pub meter: RefCell<Option<Arc<Meter>>>,
+    /// Of the bytes that wait to be sent, so many are charged already.
+    charged_bytes: Cell<usize>,
     /// Whether bytes have arrived since the last call of `is_idle`. A flag is cheaper than reading the clock for each chunk.
     pub has_heard: Cell<bool>,
     /// Since when the connection has had no input and no work.
@@ -173,6 +175,7 @@ impl Conn {
             is_client: Cell::default(),
             login: Cell::default(),
             meter: RefCell::default(),
+            charged_bytes: Cell::default(),
             has_heard: Cell::default(),
             idle_since: Cell::default(),
             pending: Cell::new(0),
@@ -479,11 +482,18 @@ impl Conn {
             self.out.replace(self.spare.take())
         };
         if let Some(meter) = &*self.meter.borrow() {
-            meter.spend(now, Use { requests: 0, bytes: out.len() as u64 });
+            let charged = self.charged_bytes.replace(self.charged_bytes.get().saturating_sub(out.len()));
+            meter.spend(now, Use { requests: 0, bytes: out.len().saturating_sub(charged) as u64 });
         }
         self.sending.set(out.len());
         self.sending_since.set(now);
         out
+    }
+
+    /// Returns the bytes that wait to be sent and are not charged yet. The caller charges them.
+    pub(crate) fn take_uncharged(&self) -> u64 {
+        let waiting = self.out_bytes() - self.sending.get();
+        waiting.saturating_sub(self.charged_bytes.replace(waiting)) as u64
     }
 
     /// Whether a send is in progress.

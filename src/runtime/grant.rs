@@ -83,6 +83,7 @@ impl Grant<'_> {
         let what = match (reason, request.namespace) {
             ("key", namespace) => format!("{name} of the key {} in {}", shown(object), namespace.unwrap_or("the databases")),
             ("command", _) => name.to_owned(),
+            ("namespace", _) if object == b"databases" && request.namespace != Some("databases") => format!("{name} in the databases"),
             _ => format!("{name} in the {reason} {}", shown(object)),
         };
         let deed = Deed { user: shown(user), from: from.map_or("a script".to_owned(), |from| from.ip().to_string()), what };

@@ -14,10 +14,13 @@ const EARLY: Duration = Duration::from_millis(1);
 impl Common {
     /// Charges a connection's next requests to its user. Returns their turn, if that has not come yet.
     ///
-    /// Call it only if `CoreUsers::has_meters`. The connection charges the bytes that it sends by itself.
+    /// Call it only if `CoreUsers::has_meters`. Answers that wait to be sent count as earlier use. The connection charges later ones.
     pub fn charge(&self, conn: &Conn, user: UserId, used: Use) -> Option<Mono> {
         let (meter, now) = (self.users.meter(user), self.io.now());
-        let turn = meter.as_ref().map(|meter| meter.spend(now, used));
+        let turn = meter.as_ref().map(|meter| {
+            meter.spend(now, Use { requests: 0, bytes: conn.take_uncharged() });
+            meter.spend(now, used)
+        });
         conn.meter.replace(meter);
         turn.filter(|turn| *turn > now.plus(EARLY))
     }

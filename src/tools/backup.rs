@@ -78,6 +78,8 @@ pub struct Tally {
     pub users: u64,
     /// Users of the file, other than `default`, that the restore was not asked for.
     pub users_not_asked: u64,
+    /// Namespaces that stay without a limit of size, although the file has one.
+    pub limits_not_asked: u64,
     /// A restore counts only those that it has changed.
     pub settings: u64,
     /// No cut could be taken, so the databases were scanned.

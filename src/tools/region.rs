@@ -88,7 +88,11 @@ fn with_sinks(caller: &mut Caller, only: Option<&str>) -> Result<Vec<(String, De
     }
     let mut found = Vec::new();
     for name in names {
-        found.extend(caller.describe(&name)?.filter(|map| !map.ties.sinks.is_empty()).map(|map| (name, map)));
+        let described = caller.describe(&name).map_err(|failure| match failure {
+            Failure::Refused(why) if only.is_none() => Failure::Refused(format!("{why}; --namespace chooses one namespace")),
+            failure => failure,
+        });
+        found.extend(described?.filter(|map| !map.ties.sinks.is_empty()).map(|map| (name, map)));
     }
     Ok(found)
 }

@@ -179,6 +179,17 @@ def deadlines() -> None:
     print("kept:", [reply.leaves() for reply in expected])
 
 
+def young_namespace() -> None:
+    """A namespace comes back with the options of the moment, although the archiver has just learnt of them."""
+    archive, node = Archive(), start_source()
+    archive.archiver(node).await_line("saved a base")
+    for words in ("create young --strict --ttl 1h --max-size 1MiB", "alter young --ttl 2h --max-size 2MiB"):
+        node.tool("ns", *words.split())
+        node.tool("put", "key", "value", "--namespace", "young")
+        restore(archive, target := start(), "--at", archive.await_now(node))
+        assert target.tool("ns", "list") == node.tool("ns", "list")
+
+
 def gap() -> None:
     """The feed is trimmed while no archiver runs. The time in between is refused, and later moments have a new base."""
     archive, node, target = Archive(), start_source(), start()
@@ -240,7 +251,7 @@ def runbook() -> None:
         assert spare.redis().ask("keys *").leaves() == [key]
 
 
-CASES = {case.__name__: case for case in (folder, s3, released, damage, deadlines, gap, switch, runbook)}
+CASES = {case.__name__: case for case in (folder, s3, released, damage, deadlines, young_namespace, gap, switch, runbook)}
 
 
 def main(given: argparse.Namespace) -> None:

@@ -4,7 +4,7 @@
     alone     a lone node refuses writes past the limit on each road, and a tenant can free himself
     replicas  the same on four nodes with three copies, also under one hash tag and with a node down
     sampled   a namespace that is too large to read whole is measured within 10 %, however its keys lie
-    backups   a restore brings the limits, and none stops it
+    backups   a restore brings the limits at its end, and lifts none
     upgrade   no limit can be set while a node runs the program --old
 
 How far a flood gets past a limit depends on the machine, so that is printed and not judged.
@@ -39,6 +39,8 @@ ADDING_SCRIPTS = [
     "redis.call('del', KEYS[1]) return redis.call('set', KEYS[1], 'v')",
     "#!lua flags=allow-oom\nreturn redis.call('set', KEYS[1], 'v')",
 ]
+NAMED = ["set {names}key v", "sadd {names}from a b", "sadd {names}to c", "xadd {names}stream * f v", "xgroup create {names}stream g 0"]
+NAMED += ["xgroup createconsumer {names}stream g known"]
 FLAGS = ["--vnodes", 64, "--redis-cluster-port", 0]
 
 
@@ -171,6 +173,19 @@ def check_native_roads(client: Client, name: str) -> None:
         assert is_refused(name, client.multi_put, [(bytes([key]), b"v") for key in b"abcdefgh"])
 
 
+def check_names(client: Client, name: str) -> None:
+    """The namespace is full. Redis allows these commands then, but they must not store new names."""
+    long = "{names}" + "n" * 1000
+    await_refusal(name, client.types, "set", "{names}small", "v")
+    assert is_refused(name, client.types, "rename", "{names}key", long) and is_refused(name, client.types, "renamenx", "{names}key", long)
+    assert is_refused(name, client.types, "smove", "{names}from", long, "a")
+    assert is_refused(name, client.types, "xreadgroup", "group", "g", long, "streams", "{names}stream", ">")
+    assert is_refused(name, client.types, "xautoclaim", "{names}stream", "g", long, 0, 0)
+    client.types("rename", "{names}key", "{names}k")
+    assert client.types("smove", "{names}from", "{names}to", "a") == 1
+    assert client.types("xreadgroup", "group", "g", "known", "streams", "{names}stream", ">")
+
+
 def check_redis_road(connection: Connection, name: str, key: str) -> None:
     refusal = b"-" + REFUSAL.format(name).encode()
     wait_for(f"{name} refuses SET", lambda: connection.ask(["set", key, "v"]).raw.startswith(refusal))
@@ -197,6 +212,8 @@ def check_limits(nodes: list[Node], prefixes: list[str]) -> None:
     assert nodes[-1].tool("ns", "list").count(" max-size=1MiB") == len(KINDS)
     for name, prefix in zip(KINDS, prefixes, strict=True):
         client = client_of(nodes[-1], name)
+        for line in NAMED if name == "strict" else []:
+            client.types(*line.split())
         keys = fill(client, name, prefix)
         for node in nodes:
             await_refusal(name, client_of(node, name).put, b"small", b"v")
@@ -207,6 +224,7 @@ def check_limits(nodes: list[Node], prefixes: list[str]) -> None:
             check_redis_road(redis, name, "k")
             assert is_refused(name, partial(client.redis, database=5), "set", "k", "v")
         if name == "strict":
+            check_names(client, name)
             check_cluster_port(nodes)
         free(client, name, keys)
     nodes[0].client().put(b"neighbour", VALUE)
@@ -277,17 +295,23 @@ def backups() -> None:
     create_all(source)
     for name in KINDS:
         client_of(source, name).multi_put([(b"{k}%d" % number, VALUE) for number in range(70)])
-        source.tool("ns", "alter", name, "--max-size", "1KiB")
+        source.tool("ns", "alter", name, "--max-size", "1MiB")
     source.tool("backup", file)
     target.tool("restore", file)
-    assert limits_of(target) == {"default": None} | dict.fromkeys(KINDS, 1024)
-    for name in KINDS:
-        target.tool("ns", "alter", name, "--max-size", "1MiB")
-        client_of(target, name).delete(b"{k}0")
-        await_refusal(name, client_of(target, name).put, b"small", b"v")
-    target.tool("restore", file)
     assert limits_of(target) == {"default": None} | dict.fromkeys(KINDS, LIMIT)
+    assert all(client_of(target, name).get(b"{k}69")[0] == VALUE for name in KINDS)
+    for name in KINDS:
+        await_refusal(name, client_of(target, name).put, b"small", b"v")
+    said = attempt(built(), "restore", file, "--port", target.port)
+    assert said.returncode == 1 and "size limit reached" in said.stderr, said
+    for name in KINDS:
+        target.tool("ns", "alter", name, "--max-size", "none")
+        client_of(target, name).delete(b"{k}0")
+    said = attempt(built(), "restore", file, "--port", target.port)
+    assert said.returncode == 0 and f"{len(KINDS)} namespaces lack the size limit of the backup" in said.stderr, said
     assert all(client_of(target, name).get(b"{k}0")[0] == VALUE for name in KINDS)
+    target.tool("restore", file, "--settings")
+    assert limits_of(target) == limits_of(source)
 
 
 def upgrade(old: str) -> None:

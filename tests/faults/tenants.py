@@ -123,7 +123,12 @@ def debts() -> None:
             assert not select.select([links[1].socket], [], [], 0.5)[0] and not waiting.done(), "a user in debt waits on all ports"
             admin.call("acl setuser debtor maxbytes:none")
             assert links[1].read().text == b"PONG" and waiting.result()
-    add_user(node, "debtor", "maxbytes:1000")
+    piped = redis_as(node, "debtor")
+    admin.call("acl setuser debtor maxbytes:1000")
+    piped.socket.sendall(b"get large\r\n" * 40)
+    assert len(piped.read().text) == 1_000_000 and not select.select([piped.socket], [], [], 0.5)[0], "a pipeline pays for each answer"
+    piped.socket.close()
+    admin.call("acl setuser debtor maxbytes:2000")
     assert redis_as(node, "debtor").call(["set", "upload", "x" * 2_000_000]) == b"OK", "a large request runs before it is paid"
     try:
         Client(node.host, node.port, PASSWORD.encode(), deadline_ms=200, user="debtor").put(b"late", b"x")
@@ -217,7 +222,8 @@ def audit() -> None:
         except Error as error:
             assert "NOPERM" in str(error)
         changes = [("default", "make the user shop"), ("boss", "make the user new0"), ("boss", "make the user new1"), ("boss", "feed on")]
-        changes += [("default", what) for what in ("delete the user new0", "create carts", "alter plain ttl_ms=3600000", "remove plain")]
+        orders = ("delete the user new0", "create carts policy=strict", "alter plain ttl_ms=3600000", "remove plain")
+        changes += [("default", what) for what in orders]
         for user, what in [*changes, ("default", "(answered with the error")]:
             await_entry(node, "changes.log", user, here, what)
         for user, what in (("shop", "flushall"), ("(unknown)", "log in"), ("shop", "set of the key salary in default")):

@@ -103,6 +103,7 @@ pub(crate) fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) 
     let (consumer, is_new) = group.consumer(name, db.now_ms);
     consumer.seen_ms = db.now_ms;
     if is_new {
+        db.need_room_for_name()?;
         db.event(Class::Stream, "xgroup-createconsumer", key);
     }
     Ok(is_new)

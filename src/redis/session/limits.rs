@@ -30,6 +30,9 @@ impl Session {
         let requests = requests + u64::from(self.owed.is_next_charged) - u64::from(is_next_charged);
         // A request that is still arriving has had its turn.
         let must_wait = has_input && requests > 0;
+        if self.client.conn.meter.borrow().as_ref().is_some_and(|meter| meter.limits.bytes > 0) {
+            self.dispatcher.responder.output.give();
+        }
         let turn = common.charge(&self.client.conn, user, Use { requests, bytes });
         self.round.size.commands_max = self.client.conn.meter.borrow().as_ref().map(|meter| meter.batch_max());
         if let Some(turn) = turn.filter(|_| must_wait) {

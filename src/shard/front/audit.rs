@@ -16,8 +16,8 @@ use ringkv_wire::frame::FrameReader;
 use ringkv_wire::native::decode_reply;
 use std::rc::Rc;
 
-/// The most words of a request that an entry shows.
-const WORDS_SHOWN: usize = 16;
+/// The most regions that an entry shows.
+const REGIONS_SHOWN: usize = 16;
 
 /// Passes an answer on to its client.
 struct Audited {
@@ -95,9 +95,16 @@ fn setting(name: &str, value: Option<impl std::fmt::Display>) -> String {
 }
 
 fn change_of_catalog(words: &[&[u8]]) -> Option<String> {
-    let line = || Vec::from_iter(words.iter().take(WORDS_SHOWN).map(|word| shown(word))).join(" ");
+    let named = |verb: &str, names: &[&str]| {
+        let given = names.iter().zip(&words[2..]).filter(|(_, value)| !value.is_empty());
+        let settings = String::from_iter(given.map(|(name, value)| setting(name, Some(shown(value)))));
+        Some(format!("namespace {verb} {}{settings}", shown(words[1])))
+    };
     match CatalogRow::of(words)?.operation {
-        Catalog::Create | Catalog::Database | Catalog::Remove | Catalog::MaxSize => Some(format!("namespace {}", line())),
+        Catalog::Create => named("create", &["policy", "database", "ttl_ms", "durability", "compression", "levels", "replicas"]),
+        Catalog::Database => named("alter", &["database"]),
+        Catalog::MaxSize => named("alter", &["max_size"]),
+        Catalog::Remove => named("remove", &[]),
         Catalog::ChoosePort => Some(format!("choose what the Redis Cluster port shows: {}", shown(words[1]))),
         // The log leaves its text out.
         Catalog::Function => Some(format!("{} the merge function {}", if words.len() == 3 { "store" } else { "remove" }, shown(words[1]))),
@@ -113,7 +120,7 @@ fn change_of_catalog(words: &[&[u8]]) -> Option<String> {
 fn change_of_links(change: &Change) -> String {
     match change {
         Change::Link { others, .. } | Change::Join { others, .. } => {
-            let names = Vec::from_iter(others.iter().take(WORDS_SHOWN).map(|other| shown(other.name.as_bytes()))).join(", ");
+            let names = Vec::from_iter(others.iter().take(REGIONS_SHOWN).map(|other| shown(other.name.as_bytes()))).join(", ");
             format!("{} {names}", if matches!(change, Change::Link { .. }) { "link to" } else { "make anew, and link to" })
         }
         Change::Drop { id } => format!("unlink the region, archive or consumer {id:016x}"),

@@ -22,6 +22,7 @@ pub mod report;
 pub(crate) mod rights;
 pub(crate) mod route;
 mod routes;
+mod scan_task;
 pub(crate) mod session;
 mod several;
 pub mod shard;

@@ -3,20 +3,16 @@
 //! A cursor names a key or its hash. So the cursor of this scan always follows a key of his own.
 
 use super::own::OwnRequest;
+use super::scan_task::PAGE_BYTES;
 use super::shard::Shard;
 use ringkv_acl::UserId;
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_base::record::{SLOT_BITS, Version, token_of, vnode_of};
-use ringkv_io::Class;
 use ringkv_quorum::merging::failure::Failure;
-use ringkv_runtime::answers::TOO_MANY_WAIT;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::command::{Command, ErrorCode, Page, Reply, Request, Scan, ScanEntry};
-use ringkv_wire::native::{Form, decode_request, encode_reply};
+use ringkv_wire::native::{Form, encode_reply};
 use std::rc::Rc;
-
-/// A page takes no further key from this size on.
-const PAGE_BYTES: usize = 512 * 1024;
 
 fn sees(shard: &Shard, user: UserId, request: &Request<'_>, key: Option<&[u8]>) -> bool {
     shard.common.grant(user).sees(Some(shard.common.namespaces().get(request.namespace).map_or("", |row| &row.name)), key)
@@ -27,19 +23,7 @@ pub(super) fn hides_some(shard: &Shard, ticket: &Ticket, request: &Request<'_>) 
 }
 
 pub(super) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
-    if !shard.common.admit.begin() {
-        return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
-    }
-    let (kept, shard, body) = (shard.common.keep(&ticket, body.len() + PAGE_BYTES), shard.clone(), body.to_vec());
-    drop(shard.common.io.clone().spawn(Class::Foreground, async move {
-        let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
-        let Command::Scan(scan) = &request.command else { unreachable!("only scans come here") };
-        match page(&shard, &ticket, &request, scan).await {
-            Ok(frames) => shard.common.answer_frame(&ticket, frames, true),
-            Err(failure) => shard.common.answer(&ticket, &failure.reply()),
-        }
-        shard.common.admit.end();
-    }));
+    super::scan_task::spawn(shard, ticket, (form, body), page);
 }
 
 /// The cursor right behind a key. It is empty if the vnode ends there.

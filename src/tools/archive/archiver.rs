@@ -13,13 +13,14 @@ use crate::feed::service::News;
 use crate::local::Screen;
 use ringkv_base::checksum::hash64;
 use ringkv_base::time::Mono;
-use ringkv_client::ClientConfig;
+use ringkv_client::{Client, ClientConfig, ClientError, NamespaceInfo};
 use ringkv_config::command::{ArchiveRun, moment};
 use ringkv_feed::anchor::Anchor;
 use ringkv_feed::archive::{Header, Segment, Step, Track, Writer};
 use ringkv_feed::page::Page;
 use ringkv_feed::state::{Point, Role, Status};
 use ringkv_io::host;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,6 +87,13 @@ fn read_catalog(shared: &Upkeep, config: &ClientConfig) -> Result<Catalog, Strin
     Ok((shared.read_catalog(config)?, Vec::from_iter(quorum_keys(config, 1)?.into_iter().map(|(name, _)| name)).join(", ")))
 }
 
+/// The options and the limits of size of all namespaces. They are cheap to read, so a change reaches the next segment.
+type Definitions = (Vec<NamespaceInfo>, BTreeMap<String, u64>);
+
+fn read_definitions(client: &mut Client) -> Result<Definitions, ClientError> {
+    Ok((client.namespaces()?, client.max_sizes()?))
+}
+
 /// A list of names without some.
 fn without(names: &str, is_left_out: impl Fn(&str) -> bool) -> String {
     Vec::from_iter(names.split_terminator(", ").filter(|name| !is_left_out(name))).join(", ")
@@ -117,6 +125,8 @@ struct Archiver {
     /// The log has all changes up to this time.
     newest_ms: u64,
     catalog: Catalog,
+    /// What the catalog has at least.
+    definitions: Definitions,
     is_catalog_stored: bool,
     reading_catalog: Task<Catalog>,
     upkeep: Task<()>,
@@ -167,6 +177,7 @@ impl Archiver {
         let place = if ringkv_objects::is_url(&flags.archive) { flags.archive.clone() } else { host::absolute(&flags.archive) };
         let name = place.to_string_lossy().trim_end_matches('/').replace(char::is_control, "?");
         let shared = Arc::new(Upkeep { archive, flags: flags.clone(), screen, notes: Notes { readings, ..Notes::default() }.into() });
+        let definitions = read_definitions(&mut link.client).map_err(|error| error.to_string())?;
         let (catalog, site) = (read_catalog(&shared, config)?, hash64((host::machine_marks() + &config.addresses.join(",")).as_bytes()));
         let mut tracker = Tracker::new(flags, config, &name, screen);
         tracker.check(tail.number == 0)?;
@@ -189,6 +200,7 @@ impl Archiver {
             is_source: false,
             newest_ms: 0,
             catalog,
+            definitions,
             is_catalog_stored: false,
             reading_catalog: Task { due: host::mono().plus(TASK_EVERY), ..Task::default() },
             upkeep: Task::default(),
@@ -240,10 +252,13 @@ impl Archiver {
     /// Adds the cells of quorum namespaces to a page, and stores both.
     fn append(&mut self, tail: Tail, last: Header, page: Page, status: &Status) -> Result<Outcome, String> {
         let mut gathered = self.tracker.gather(&mut self.link.client, &tail, last.chain, status.now_ms)?;
-        if gathered.has_other_sinks {
+        // It is read after the page, so the catalog has each namespace that the page names.
+        let definitions = read_definitions(&mut self.link.client).map_err(|error| error.to_string())?;
+        if gathered.has_other_sinks || definitions != self.definitions {
             // A read that is under way may be older.
             self.reading_catalog.thread = None;
             (self.catalog, self.is_catalog_stored) = (read_catalog(&self.shared, &self.for_thread().1)?, false);
+            self.definitions = definitions;
         }
         let (is_behind, tracks) =
             (page.complete_ms == 0 || gathered.has_more, Vec::from_iter(gathered.tracks.iter().map(Track::without_cells)));

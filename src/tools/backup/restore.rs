@@ -10,6 +10,7 @@ use ringkv_base::codec::Malformed;
 use ringkv_client::{Client, ClientConfig, Field, NamespaceOptions, PolicyInfo};
 use ringkv_command::glob;
 use ringkv_config::command::Selection;
+use std::cmp::Ordering;
 use std::io::Read;
 
 /// Where the keys of the next record go.
@@ -53,8 +54,7 @@ struct Restore<'a, 'j> {
     ttl_covers_all: Vec<Vec<u8>>,
     /// The limits of size in the file, and those that are set at the end. Until then a limit would keep keys out.
     saved_max_sizes: Vec<(String, u64)>,
-    /// Each with the limit that its namespace has meanwhile.
-    due_max_sizes: Vec<(String, u64, Option<u64>)>,
+    due_max_sizes: Vec<(String, Option<u64>)>,
     /// The merge functions that a selection has left out, by name. A selected namespace may need one.
     functions: Vec<(String, Vec<u8>)>,
     /// These two wait for the end: a memory limit or the loss of a right would keep keys out.
@@ -117,7 +117,9 @@ pub(super) fn restore_as(
     if let Target::Types(loader) = &mut restore.target {
         loader.abandon();
     }
-    restore.set_max_sizes();
+    for (name, bytes) in std::mem::take(&mut restore.due_max_sizes) {
+        restore.set_max_size(&name, bytes);
+    }
     read?;
     restore.finish(&before)
 }
@@ -251,11 +253,11 @@ impl Restore<'_, '_> {
             }
         };
         self.job.tally.namespaces += 1;
-        let takes_options = self.extras.settings || is_strict && self.mode != Mode::Backup;
+        let takes_options = self.extras.settings || self.mode == Mode::Definition || is_strict && self.mode != Mode::Backup;
         if takes_options {
             catalog::restore_options(&mut self.job, &mut self.client, &name, options);
         }
-        self.defer_max_size(&name, is_new || takes_options)?;
+        self.restore_max_size(&name, is_new || takes_options)?;
         Ok(match policy {
             _ if is_strict => Target::Types(Loader::new(client, home, self.mode != Mode::Backup)),
             _ if !has_keys => Target::Skipped,
@@ -264,30 +266,22 @@ impl Restore<'_, '_> {
         })
     }
 
-    /// Lifts the limit of size of a namespace while its keys come. Afterwards it gets the limit of the file if it `takes_saved`, or else
-    /// its own again.
-    fn defer_max_size(&mut self, name: &str, takes_saved: bool) -> Result<(), String> {
-        let mut present = self.client.max_sizes().map_err(say)?.remove(name);
+    /// Gives a namespace the limit of size of the file, if it `takes_saved`. A limit rises at once, and falls at the end.
+    fn restore_max_size(&mut self, name: &str, takes_saved: bool) -> Result<(), String> {
+        let present = self.client.max_sizes().map_err(say)?.remove(name);
         let saved = self.saved_max_sizes.iter().find(|(known, _)| known == name).map(|(_, bytes)| *bytes);
-        let wanted = if takes_saved { saved } else { present };
-        let brings_keys = matches!(self.mode, Mode::Backup | Mode::Base { .. });
-        // A user who may not lift the limit restores what fits below it.
-        if present.is_some() && (brings_keys || wanted.is_none()) {
-            present.take_if(|_| catalog::set_max_size(self.job.config, &mut self.client, name, None).is_ok());
+        match saved.unwrap_or(u64::MAX).cmp(&present.unwrap_or(u64::MAX)) {
+            _ if !takes_saved => self.job.tally.limits_not_asked += u64::from(saved.is_some() && present.is_none()),
+            Ordering::Greater => self.set_max_size(name, saved),
+            Ordering::Less => self.due_max_sizes.push((name.to_owned(), saved)),
+            Ordering::Equal => {}
         }
-        self.due_max_sizes.extend(wanted.filter(|_| wanted != present).map(|bytes| (name.to_owned(), bytes, present)));
         Ok(())
     }
 
-    /// It runs after a failure too, so that no limit stays lifted. A limit that somebody has set meanwhile stays.
-    fn set_max_sizes(&mut self) {
-        for (name, bytes, left) in std::mem::take(&mut self.due_max_sizes) {
-            if self.client.max_sizes().is_ok_and(|limits| limits.get(&name).copied() != left) {
-                continue;
-            }
-            if let Err(why) = catalog::set_max_size(self.job.config, &mut self.client, &name, Some(bytes)) {
-                self.job.fail(&format!("the size limit of namespace {name}, {bytes} bytes,"), why);
-            }
+    fn set_max_size(&mut self, name: &str, bytes: Option<u64>) {
+        if let Err(why) = catalog::set_max_size(self.job.config, &mut self.client, name, bytes) {
+            self.job.fail(&format!("the size limit of namespace {name}"), why);
         }
     }
 

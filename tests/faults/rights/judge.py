@@ -30,7 +30,7 @@ VARYING = [
     ("positions in the logs", "feed", "feed, cut, cells, tool backup, tool export, tool archive, tool feed, tool region, tool mirror"),
 ]
 SHOWS = "shows hidden data"
-MASKS = re.compile(rb"\d{13}-\d+|\b[0-9a-f]{16,}\b|\d{10,}|(?<=/)(ringkv|world|data|out)-\w+")
+MASKS = re.compile(rb"\d{13}-\d+|\b[0-9a-f]{16,}\b|\d{10,}|(?<=/)(ringkv|world|data|out)-\w+|(?<=uptime_in_seconds:)\d+")
 
 
 def varies(user: User, step: Step) -> bool:

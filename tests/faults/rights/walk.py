@@ -18,6 +18,8 @@ from .world import World, closed_port, has_redis_commands
 PIECES = 6
 # A walk ends early once the user has wrecked so many pairs of worlds.
 WRECKS_MAX = 20
+# A step whose answers differ is sent so many times.
+TRIES_MAX = 3
 # The user reads these right after he has listened.
 LOGS = ("slowlog|get", "acl|log", "client|list", "page")
 
@@ -37,7 +39,6 @@ class Walk:
         # Rows that have changed guarded data. They are not sent again, because each change costs a search.
         self.harmful = set[str]()
         # A lone node has no failover.
-        self.tries_max = 1 if nodes == 1 else 3
         self.build()
 
     def both(self, work: Callable[[World], Result]) -> list[Result]:
@@ -63,7 +64,7 @@ class Walk:
     def judge(self, steps: Sequence[Step], replies: list[list[Reply]], is_last_try: bool) -> list[Step]:
         """Records the findings. Before the last try, it returns the steps whose answers differ instead.
 
-        A failover in one world can change an answer. A hole changes it each time.
+        A failover in one world, or a tick of its clock, can change an answer. A hole changes it each time.
         """
         self.requests += len(steps)
         self.accepted += sum(not reply.is_refused for reply in replies[0])
@@ -92,7 +93,7 @@ class Walk:
         changed = sorted({part for before, after in zip(self.planted, dumps) for part in before.differences(after)})
         harm = [f"changes {part}" for part in changed if part not in ("own keys", *self.user.changes)]
         harm += [f"copies hidden data to {key}" for after in dumps for key in after.marked]
-        doubtful = [] if harm else self.judge(steps, replies, tries + 1 == self.tries_max)
+        doubtful = [] if harm else self.judge(steps, replies, tries + 1 == TRIES_MAX)
         if changed or harm or doubtful:
             self.put_back(changed)
         if not harm:
@@ -105,9 +106,9 @@ class Walk:
 
     def listen(self) -> None:
         steps = listeners.steps()
-        for tries in range(self.tries_max):
+        for tries in range(TRIES_MAX):
             replies = self.both(partial(listeners.listen, listeners=steps))
-            if not (steps := self.judge(steps, replies, tries + 1 == self.tries_max)):
+            if not (steps := self.judge(steps, replies, tries + 1 == TRIES_MAX)):
                 break
             self.put_back([])
         self.planted = self.both(dump.take)

@@ -2,21 +2,18 @@
 
 use crate::front::leaders::translate::version_of;
 use crate::front::own::OwnRequest;
+use crate::front::scan_task::{self, PAGE_BYTES};
 use crate::front::shard::Shard;
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_base::record::{SLOT_BITS, Token, Version, token_of, vnode_of};
-use ringkv_io::Class;
 use ringkv_keyspace::places::PLACES;
 use ringkv_quorum::merging::failure::Failure;
-use ringkv_runtime::answers::TOO_MANY_WAIT;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::call::Item;
 use ringkv_wire::command::{Command, ErrorCode, Page, Reply, Request, Scan, ScanEntry};
-use ringkv_wire::native::{Form, decode_request, encode_reply};
+use ringkv_wire::native::{Form, encode_reply};
 use std::rc::Rc;
 
-/// A page takes no further key from this size on.
-const PAGE_BYTES: usize = 512 * 1024;
 /// Values that are asked for at a time.
 const AT_ONCE: usize = 16;
 
@@ -29,19 +26,7 @@ struct Found {
 }
 
 pub(super) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
-    if !shard.common.admit.begin() {
-        return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
-    }
-    let (kept, shard, body) = (shard.common.keep(&ticket, body.len() + PAGE_BYTES), shard.clone(), body.to_vec());
-    drop(shard.common.io.clone().spawn(Class::Foreground, async move {
-        let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
-        let Command::Scan(scan) = &request.command else { unreachable!("only scans come here") };
-        match page(&shard, &request, scan, ticket.id).await {
-            Ok(frames) => shard.common.answer_frame(&ticket, frames, true),
-            Err(failure) => shard.common.answer(&ticket, &failure.reply()),
-        }
-        shard.common.admit.end();
-    }));
+    scan_task::spawn(shard, ticket, (form, body), async |shard, ticket, request, scan| page(shard, request, scan, ticket.id).await);
 }
 
 /// The keys from the cursor on, and the place where the next ones begin.
