@@ -8,30 +8,15 @@ pub const BLOCK_BYTES: usize = 4096;
 /// What nodes keep on disk and say to each other, as one number, the newest that this program knows. A cluster is at the newest version
 /// that all its nodes know; what an older program could not read is written and said from then on only.
 pub const CLUSTER_VERSION: u16 = 7;
-/// From this version on, databases may have strings in pieces, JSON documents, Bloom filters and commits of several log records.
-pub const NEW_TYPES_VERSION: u16 = 2;
-/// From this version on, streams may have idempotent producers, and an index of pending entries by time.
-pub const STREAM_INDEXES_VERSION: u16 = 3;
-/// From this version on, the Raft groups of databases and strict namespaces may have five replicas.
-pub const GROUP_REPLICAS_VERSION: u16 = 4;
-/// From this version on, the databases may have a change feed, and may be a mirror.
-pub const FEED_VERSION: u16 = 5;
-/// From this version on, a topology may say that some owners of a vnode lack its first three copies. The table of namespaces may say what
-/// the port for Redis Cluster clients shows.
-pub const PARTIAL_OWNERS_VERSION: u16 = 6;
-pub const PORT_CHOICE_VERSION: u16 = 6;
-/// From this version on, rates and the replicas of namespaces can change, several nodes can leave at once, and ids do not run out.
-pub const REMEDIES_VERSION: u16 = 6;
-/// From this version on, `crdt` namespaces may have lists, and the default time to live of a strict namespace may cover all types.
-pub const ALL_TYPES_VERSION: u16 = 6;
-/// The feed checks the anchors of consumers, and a base can go on in another cut.
-pub const ANCHORS_VERSION: u16 = 6;
-/// From this version on, quorum namespaces may have regions, archives and consumers.
-pub const REGIONS_VERSION: u16 = 6;
 /// From this version on, users and namespaces may have limits, and an invalidation names its namespace.
 pub const TENANTS_VERSION: u16 = 7;
-/// The oldest one, at which every cluster and every data folder begins.
+/// The oldest one of stored data.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
+/// The oldest one that another node may have: that of the last release. This program always uses all that it has added.
+pub const PEER_VERSION_MIN: u16 = 6;
+/// What an operator is told about a node below `PEER_VERSION_MIN`.
+pub const TOO_OLD: &str = "a release before 0.1.15 cannot run beside this one. Upgrade every node to 0.1.15 first, or stop all nodes and \
+                           upgrade them at once";
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.
 static KNOWS_NEXT_VERSION: AtomicBool = AtomicBool::new(false);
 

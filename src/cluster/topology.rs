@@ -38,8 +38,8 @@ use super::placement::{NOBODY, Owners, Seat, UNOWNED, place};
 use super::quorum::Replicas;
 use crate::topology::lost::era;
 use ringkv_base::limits::{
-    ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, CORES_MAX, NODES_MAX, RACK_BYTES_MAX, RF_CHANGING, RF_DEFAULT, RF_MAX, RFS, VNODES_MAX,
-    WEIGHT_MAX, cluster_version,
+    ADDRESS_BYTES_MAX, CLUSTER_VERSION, CORES_MAX, NODES_MAX, PEER_VERSION_MIN, RACK_BYTES_MAX, RF_CHANGING, RF_DEFAULT, RF_MAX, RFS,
+    VNODES_MAX, WEIGHT_MAX, cluster_version,
 };
 use ringkv_base::record::NamespaceId;
 use settings::{Resize, Settings, Work};
@@ -331,15 +331,14 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// The first topology of a cluster, epoch 1: nobody has data yet, so nothing moves.
+    /// The first topology of a cluster, epoch 1: nobody has data yet, so nothing moves. All founders must have the same version.
     pub fn found(cluster: u64, vnodes: u32, mut specs: Vec<NodeSpec>) -> Result<Topology, Refused> {
         if !vnodes.is_power_of_two() || !(2..=VNODES_MAX).contains(&vnodes) {
             return Err(Refused::Node { why: "vnodes are a power of two from 2 to 16384" });
         }
         specs.sort_by_key(|spec| spec.id);
-        // Founders of different versions begin with the same topology.
         let since = vec![FOUNDING_EPOCH; vnodes as usize];
-        let mut topology = Topology { epoch: FOUNDING_EPOCH, since, ..Topology::unknown(cluster, vnodes) };
+        let mut topology = Topology { version: CLUSTER_VERSION, epoch: FOUNDING_EPOCH, since, ..Topology::unknown(cluster, vnodes) };
         for spec in specs {
             topology.admit(&spec, None)?;
             let token_id = spec.id;
@@ -358,7 +357,7 @@ impl Topology {
     /// Of a node whose folder says which cluster it is of, until what is stored there is read: epoch 0, without nodes. It is in no use.
     pub fn unknown(cluster: u64, vnodes: u32) -> Topology {
         let owners = vec![UNOWNED; vnodes as usize];
-        let (version, since) = (CLUSTER_VERSION_MIN, vec![0; vnodes as usize]);
+        let (version, since) = (PEER_VERSION_MIN, vec![0; vnodes as usize]);
         Topology {
             version,
             cluster,
@@ -544,7 +543,7 @@ impl Topology {
         };
         match change {
             Change::Around(..) => return Err(Refused::Node { why: "a change has one outage" }),
-            Change::Rate(work, mib) => next.set_rate(*work, *mib)?,
+            Change::Rate(work, mib) => next.set_rate(*work, *mib),
             Change::MoveDone { vnodes } => next.flip(vnodes).and_then(|()| next.end_resize())?,
             Change::Raise { version } => next.raise(*version)?,
             Change::Relocate { node, native, gossip, cores } => next.relocate(*node, (native, gossip), *cores)?,
@@ -562,7 +561,7 @@ impl Topology {
             Change::Copies(resize, removed) => next.begin_resize(*resize, removed)?,
             Change::Join(_) | Change::JoinAll(_) => next.join(change.newcomers())?,
             Change::Leave { node } => next.leave(&[*node])?,
-            Change::LeaveAll(nodes) => next.check_remedies().and_then(|()| next.leave(nodes))?,
+            Change::LeaveAll(nodes) => next.leave(nodes)?,
             Change::Replace { dead, new } => next.replace(*dead, new)?,
             Change::Weight { node, weight } => {
                 next.seat(&[Seating { node: *node, weight: Some(*weight), rack: None }])?;

@@ -269,7 +269,7 @@ pub(crate) fn loadchunk(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -
     let (key, chunk) = (&args[1], &args[3]);
     let iterator = parse_i64(&args[2]).ok_or("ERR Second argument must be numeric")?;
     let filter = match Filter::open(db, key)? {
-        None if iterator == 1 => db.need_new_types().and_then(|()| Filter::described(chunk))?,
+        None if iterator == 1 => Filter::described(chunk)?,
         None => return Err(NOT_FOUND.into()),
         Some(mut filter) => {
             let start = usize::try_from(iterator).ok().filter(|end| *end >= chunk.len().max(1)).ok_or(BAD_DATA)? - chunk.len();

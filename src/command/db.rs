@@ -26,7 +26,7 @@ use crate::sorted_sets::rank_indexes::RankIndexes;
 use crate::storage::collection::roots_of;
 use crate::storage::members::due_of;
 use crate::storage::nodes::{Subtrees, remains_key};
-use ringkv_base::limits::{KEY_BYTES_MAX, NEW_TYPES_VERSION};
+use ringkv_base::limits::KEY_BYTES_MAX;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_base::time::WallMs;
@@ -71,8 +71,6 @@ pub(crate) const NOT_FLOAT: &str = "ERR value is not a valid float";
 pub const NOT_FOR_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
 pub const TOO_MUCH: &str = "ERR the command or transaction writes more than this node can take at once";
-const OLDER_NODES: &str = "ERR this type needs release 0.1.6 or later on all nodes of the cluster";
-pub const TOO_NEW: &str = "ERR this command needs release 0.1.10 or later on all nodes of the cluster";
 const NO_VERSIONS: &str = "ERR this command needs a database, not a namespace";
 const SHOWN_ONCE: &str = "a value is shown once";
 const DAMAGED: &str = "ERR what is stored under that key cannot be read; see `ringkv database mend`";
@@ -196,18 +194,18 @@ pub trait Keyspace {
         false
     }
 
-    /// Whether every node can read what this cluster version has added.
-    fn has_version(&self, _version: u16) -> bool {
-        true
-    }
-
     fn feed_role(&self) -> ringkv_feed::state::Role {
         ringkv_feed::state::Role::Off
     }
 
+    /// Whether many pending entries of a stream get an index by time. Tests compare the answers with and without it.
+    fn indexes_pending(&self) -> bool {
+        true
+    }
+
     /// Whether long strings are stored in pieces, and nodes and commits may be larger than a log record.
     fn has_large_values(&self) -> bool {
-        self.has_version(NEW_TYPES_VERSION)
+        true
     }
 
     /// A node id that was never used.
@@ -459,19 +457,6 @@ impl<'a> Db<'a> {
     pub(crate) fn is_feed(&self, key: &[u8]) -> bool {
         use ringkv_feed::state::Role;
         key == ringkv_feed::entry::STREAM && !matches!(self.keys.feed_role(), Role::Off | Role::Loading)
-    }
-
-    /// Whether every node can read what `NEW_TYPES_VERSION` has added.
-    pub fn has_new_types(&self) -> bool {
-        self.keys.has_version(NEW_TYPES_VERSION)
-    }
-
-    /// Call it before a JSON document or a Bloom filter is created.
-    ///
-    /// # Errors
-    /// Some node could not read it.
-    pub fn need_new_types(&self) -> Done {
-        if self.has_new_types() { Ok(()) } else { Err(OLDER_NODES.into()) }
     }
 
     /// A memory quota for a reply, or for the elements that a command collects.

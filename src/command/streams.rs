@@ -182,7 +182,7 @@ pub(crate) fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     let (mut stream, deadline_ms) = found.unwrap_or_else(|| (Stream::empty(), 0));
     sender.name_by_content(db, fields)?;
     if let Some(message) = sender.message() {
-        let producers = stream.producers_mut(db)?;
+        let producers = stream.producers_mut();
         let known = producers.find(db, message)?;
         if wanted == Wanted::Any && (known.is_some() || sender.is_replayed) {
             producers.about.duplicates = producers.about.duplicates.saturating_add(1);

@@ -452,8 +452,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("incrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::incrby)),
     row("incrbyfloat", 3, "write denyoom fast", (1, 1, 1), "string",
         "RW access update 1 0 1", ("string", "2.6.0"), Run(strings::incrbyfloat)),
-    row("increx", -2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "8.8.0"), Run(increx::increx))
-        .with(Flag::NeedsVersion3),
+    row("increx", -2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "8.8.0"), Run(increx::increx)),
     row("info", -1, "loading stale", (0, 0, 0), "dangerous", "", ("server", "1.0.0"), Own(Server::Info)).with(Flag::AboutNode),
     row("json.arrappend", -3, "write denyoom", (1, 1, 1), "json",
         "RW access update 1 0 1", ("json", "1.0.0"), Run(json::arrays::arrappend)),
@@ -511,8 +510,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("memcached-update", -3, "write noscript fast", (1, -2, 1), "string",
         "RW access update 1 -2 1", ("string", "7.4.0"), Run(memcached::update)),
     row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),
-    row("mend-key", 2, "write", (1, 1, 1), "keyspace dangerous", "RW update 1 0 1", ("generic", "7.4.0"), Run(mend_key))
-        .with(Flag::NeedsVersion3).recorded_as(Form::Custom),
+    row("mend-key", 2, "write", (1, 1, 1), "keyspace dangerous", "RW update 1 0 1", ("generic", "7.4.0"), Run(mend_key)).recorded_as(Form::Custom),
     row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)).with(Flag::Streams),
     row("migrate", -6, "write movablekeys", (3, 3, 1), "keyspace dangerous",
         "RW access delete 3 0 1;RW access delete incomplete KEYS@-2 -1 1", ("generic", "2.6.0"), Own(Server::Migrate)),
@@ -648,8 +646,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("unsubscribe", -1, "pubsub noscript loading stale", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Unsubscribe)),
     row("unwatch", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction",
         "", ("transactions", "2.2.0"), Own(Server::Unwatch)),
-    row("verify-key", 2, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.4.0"), Run(verify_key))
-        .with(Flag::NeedsVersion3),
+    row("verify-key", 2, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.4.0"), Run(verify_key)),
     row("wait", 3, "blocking", (0, 0, 0), "connection", "", ("generic", "3.0.0"), Own(Server::Wait)),
     row("waitaof", 4, "blocking", (0, 0, 0), "connection", "", ("generic", "7.2.0"), Own(Server::Waitaof)),
     row("watch", -2, "noscript loading stale fast allow_busy", (1, -1, 1), "transaction",
@@ -658,14 +655,12 @@ pub static TABLE: &[CommandSpec] = &[
     row("xackdel", -6, "write fast", (1, 1, 1), "stream", "RW update delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xackdel)),
     row("xadd", -5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(streams::xadd)),
     row("xautoclaim", -6, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "6.2.0"), Run(groups::xautoclaim)),
-    row("xcfgset", -2, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.0"), Run(idempotent::xcfgset))
-        .with(Flag::NeedsVersion3),
+    row("xcfgset", -2, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.0"), Run(idempotent::xcfgset)),
     row("xclaim", -6, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(groups::xclaim)),
     row("xdel", -3, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "5.0.0"), Run(streams::xdel)),
     row("xdelex", -5, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xdelex)),
     row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)).with_words(),
-    row("xidmprecord", 5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.2"), Run(idempotent::xidmprecord))
-        .with(Flag::NeedsVersion3),
+    row("xidmprecord", 5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.2"), Run(idempotent::xidmprecord)),
     row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words().with(Flag::ReadsFeed),
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),
     row("xnack", -7, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.8.0"), Run(groups::xnack)),

@@ -59,8 +59,8 @@ struct Memory {
     loads: usize,
     /// What keys hold can be changed in place, too, and hashes are wide.
     keeps_heads: bool,
-    /// Some node is too old for strings in pieces.
-    has_old_types: bool,
+    /// Strings stay whole, as in a strict namespace, and pending entries get no index.
+    is_plain: bool,
     /// No command may take long.
     has_one_slice: bool,
     /// How often a command has used up its slice.
@@ -113,8 +113,12 @@ impl Keyspace for Memory {
         Ok(true)
     }
 
-    fn has_version(&self, _version: u16) -> bool {
-        !self.has_old_types
+    fn has_large_values(&self) -> bool {
+        !self.is_plain
+    }
+
+    fn indexes_pending(&self) -> bool {
+        !self.is_plain
     }
 
     fn has_wide_hashes(&self) -> bool {

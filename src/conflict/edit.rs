@@ -66,8 +66,6 @@ pub struct Writer<'a> {
     pub now_ms: WallMs,
     /// 0: none.
     pub default_ttl_ms: u64,
-    /// All nodes can read lists.
-    pub has_lists: bool,
     pub merger: Option<Merger<'a>>,
     /// The shard takes it from `Io::planted`, so it is always `None` in a serving node.
     pub planted: Option<Planted>,
@@ -242,9 +240,6 @@ impl<'a> Edit<'a> {
     }
 
     fn store(&mut self, name: ItemName, share: &Share<'_>) -> Result<(), EditError> {
-        if name.sort == Sort::Element && !share.entries.is_empty() && !self.writer.has_lists {
-            return Err("ERR lists in this namespace need release 0.1.15 or later on all nodes".into());
-        }
         let bytes = share.encode();
         self.bytes += ITEM_BYTES + SHARE_BYTES + self.writer.key.len() + name.bytes.len() + bytes.len();
         let may_grow = name.hash != 0 && !share.entries.is_empty();

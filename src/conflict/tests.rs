@@ -44,7 +44,7 @@ impl Three {
         let merger = |values: &[&[u8]]| merge(&name, lua.map(str::as_bytes), b"k", values);
         let merger = (!name.is_empty()).then_some(&merger as Merger<'_>);
         let (key, replica, now_ms) = (words[1], at as u64 + 1, self.now_ms);
-        let writer = Writer { key, realm: 7, replica, version, now_ms, default_ttl_ms: 0, has_lists: true, merger, planted: None };
+        let writer = Writer { key, realm: 7, replica, version, now_ms, default_ttl_ms: 0, merger, planted: None };
         let (mut edit, mut out) = (Edit::new(&mut self.states[at], writer), Vec::new());
         let done = find(&self.policy, args.args())?.1(&mut edit, args.args(), &mut Answer { out: &mut out, is_resp3: true });
         if done != Err(EditError::Again) {

@@ -1,8 +1,7 @@
 //! Brings a replica up to date that lacks more entries than the leader has in memory.
 //!
 //! The replica says what its log has. If the leader's backlog reaches back that far, the replica gets those entries. Else the leader
-//! offers a copy of its tables, and sends it file by file once both nodes have a turn and the replica's disk has room. A release before
-//! 0.1.2 begins with the copy at once.
+//! offers a copy of its tables, and sends it file by file once both nodes have a turn and the replica's disk has room.
 //!
 //! If the leader has lost the entries after a snapshot by the time that it is sent, it sends another one, without the tables that it has
 //! sent already.

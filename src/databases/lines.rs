@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(50);
 const PULSE_EVERY: Duration = Duration::from_millis(500);
-/// The first byte of a pulse. Release 0.1.3 sends no notes without it.
+/// The first byte of a pulse.
 const READS_NOTES: u8 = 1;
 
 /// The messages that are queued for one node.
@@ -37,9 +37,9 @@ struct Outbox {
     is_blocked: Cell<bool>,
     /// The receiver's clock is off, its core has stuttered, or it has lost a base.
     declines: Cell<bool>,
-    /// See `Steadiness::paused`. Releases before 0.1.12 do not send it.
+    /// See `Steadiness::paused`.
     paused_ms: Cell<u16>,
-    /// See `Replica::is_read`. Releases before 0.1.13 do not send it, and count as read.
+    /// See `Replica::is_read`.
     is_read: Cell<bool>,
 }
 
@@ -129,16 +129,13 @@ impl Lines {
                     }
                 };
                 let listening = async {
-                    while let Some(pulse) = line.receive().await {
+                    while let Some(&[_, disk, is_blocked, declines, low, high, is_read, ..]) = line.receive().await {
                         outbox.is_up.set(true);
-                        outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
-                        outbox.is_blocked.set(pulse.get(2) == Some(&1));
-                        outbox.declines.set(pulse.get(3) == Some(&1));
-                        outbox.is_read.set(pulse.get(6) != Some(&0));
-                        outbox.paused_ms.set(match *pulse {
-                            [_, _, _, _, low, high, ..] => u16::from_le_bytes([low, high]),
-                            _ => 0,
-                        });
+                        outbox.disk.set(Disk::of_byte(Some(disk)));
+                        outbox.is_blocked.set(is_blocked == 1);
+                        outbox.declines.set(declines == 1);
+                        outbox.is_read.set(is_read != 0);
+                        outbox.paused_ms.set(u16::from_le_bytes([low, high]));
                     }
                 };
                 race(sending, listening).await;

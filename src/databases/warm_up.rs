@@ -5,7 +5,6 @@
 
 use super::replica::Replica;
 use ringkv_base::codec::{Reader, put_varint};
-use ringkv_base::limits::GROUP_REPLICAS_VERSION;
 use ringkv_io::Class;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::hot::HotPlaces;
@@ -19,7 +18,7 @@ const LIST_BYTES: usize = 8 * 1024;
 /// The leader's side. `None`: it has ended early.
 pub(crate) async fn send(replica: &Replica, databases: &Databases) -> Option<()> {
     let (io, nodes) = (&replica.io, &replica.setup.nodes);
-    if !nodes.has_version(GROUP_REPLICAS_VERSION) || replica.engine().stats().table_bytes == 0 {
+    if replica.engine().stats().table_bytes == 0 {
         return None;
     }
     let mut hot = HotPlaces::default();

@@ -17,8 +17,6 @@ pub(crate) type Asked<T> = Boxed<'static, Result<T, EngineError>>;
 #[derive(Debug, Default)]
 pub struct Evicted {
     pub freed: u64,
-    /// `freed` lacks the nodes of a large collection. Only release 0.1.0 answers so.
-    pub has_nodes: bool,
 }
 
 pub struct Committed {

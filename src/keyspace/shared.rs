@@ -11,12 +11,11 @@ use crate::execution::cut_gate::CutGate;
 use crate::execution::scripting::Scripting;
 use crate::feed::Feed;
 use ringkv_base::eviction::Limit;
-use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION};
+use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_command::rank_indexes::RankIndexes;
 use ringkv_command::stress::{self, Size};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::Signal;
-use ringkv_peers::nodes::Nodes;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
@@ -28,9 +27,6 @@ use std::time::Duration;
 pub(super) const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 /// The most that a crossing command writes. An outbox row is one message to its host.
 pub(crate) const CROSSING_BYTES_MAX: usize = 3_584 << 20;
-/// The same before the cluster version with which all nodes read messages above 1 GiB.
-pub(crate) const OLDER_CROSSING_BYTES_MAX: usize = 768 << 20;
-const LONG_MESSAGES_VERSION: u16 = 5;
 /// What parts of collections and orders of sorted sets may take together, in percent of a core's memory. The engine's cache of blocks has
 /// so much to lend.
 const LENT_PERCENT: usize = 28;
@@ -82,8 +78,6 @@ pub struct Shared {
     pub exposed: Cell<Receipt>,
     /// How many records `write_paced` has logged.
     paced_records: Cell<u64>,
-    /// Set in the shard of a group's leader.
-    pub nodes: OnceCell<Nodes>,
     pub(super) parts: OnceCell<Weak<dyn Parts>>,
     observer: OnceCell<Weak<dyn Observer>>,
 }
@@ -107,7 +101,6 @@ impl Shared {
             seed,
             exposed: Cell::default(),
             paced_records: Cell::new(0),
-            nodes: OnceCell::new(),
             parts: OnceCell::new(),
             rank_indexes: Rc::new(RefCell::new(RankIndexes::new(core_bytes / EACH_PART, seed))),
             has_ranking: Signal::new(),
@@ -136,19 +129,9 @@ impl Shared {
         self.common.admit.limits.reply_bytes
     }
 
-    /// See `Keyspace::has_version`.
-    pub fn has_version(&self, version: u16) -> bool {
-        self.nodes.get().map_or_else(|| self.common.engine.format() >= version, |nodes| nodes.has_version(version))
-    }
-
-    pub(crate) fn crossing_bytes_max(&self) -> usize {
-        let has_older = self.nodes.get().is_some_and(|nodes| !nodes.has_version(LONG_MESSAGES_VERSION));
-        if has_older { OLDER_CROSSING_BYTES_MAX } else { CROSSING_BYTES_MAX }
-    }
-
     /// See `Keyspace::has_large_values`. A strict namespace serves native clients, which get and put whole values.
     pub(crate) fn has_large_values(&self, volume: u8) -> bool {
-        !is_strict(volume) && self.has_version(NEW_TYPES_VERSION)
+        !is_strict(volume)
     }
 
     /// A commit with more bytes is stored as several log records, if `has_large_values`.

@@ -11,7 +11,7 @@ mod older;
 mod restored;
 
 use super::{Failure, News};
-use ringkv_base::limits::{CLUSTER_VERSION_MIN, SEEDS_MAX, cluster_version};
+use ringkv_base::limits::{PEER_VERSION_MIN, SEEDS_MAX, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_cluster::gossip::member::{Address, Profile, Rack, Versions};
 use ringkv_cluster::gossip::wire::Key;
@@ -36,9 +36,9 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// The versions of what nodes keep on disk and send to each other that this program reads, as a whole.
+/// The cluster versions at which this program works with other nodes.
 fn versions() -> Versions {
-    Versions { min: CLUSTER_VERSION_MIN, max: cluster_version() }
+    Versions { min: PEER_VERSION_MIN, max: cluster_version() }
 }
 
 /// Who this node is, and what it begins with.

@@ -36,7 +36,7 @@ impl Announcement {
         out
     }
 
-    /// A later program may append more. Release 0.1.0 does not send its number.
+    /// A later program may append more.
     pub fn decode(bytes: &[u8]) -> Result<Announcement, Malformed> {
         let mut reader = Reader::new(bytes);
         Ok(Announcement {
@@ -45,8 +45,8 @@ impl Announcement {
             redis: reader.u16()?,
             redis_cluster: reader.u16()?,
             sentinel: reader.u16()?,
-            release: if reader.is_empty() { "0.1.0".to_owned() } else { read_word(&mut reader)? },
-            redis_replica: if reader.is_empty() { 0 } else { reader.u16()? },
+            release: read_word(&mut reader)?,
+            redis_replica: reader.u16()?,
         })
     }
 }

@@ -3,7 +3,6 @@
 use super::announce::Contacts;
 use super::dial::Caller;
 use super::heard::SharedHeard;
-use super::release::Releases;
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_cluster::topology::Topology;
 use ringkv_io::SocketAddr;
@@ -54,7 +53,6 @@ pub struct Directory {
     /// The nodes that gossip does not hold for alive.
     pub doubted: Vec<u64>,
     pub contacts: Arc<Contacts>,
-    pub releases: Releases,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -3,7 +3,7 @@
 use super::announce::Contacts;
 use crate::release;
 use ringkv_base::drill;
-use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX};
+use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX, PEER_VERSION_MIN};
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
@@ -12,7 +12,7 @@ use ringkv_io::{Boxed, Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
-use ringkv_wire::peer_hello::{self, PEER_VERSION_MIN, PeerHello, peer_version, transcript};
+use ringkv_wire::peer_hello::{self, PeerHello, peer_version, transcript};
 use ringkv_wire::peer_stream::set_frame_id;
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -122,14 +122,6 @@ pub trait Network {
         false
     }
 
-    /// Whether a node is known to run a release that this one cannot work with.
-    fn is_outdated(&self, _node: u64) -> bool {
-        false
-    }
-    /// Whether every node knows this cluster version.
-    fn has_version(&self, _version: u16) -> bool {
-        true
-    }
     /// Where clients of Redis Cluster reach the nodes. None until that is known.
     fn contacts(&self) -> Option<Arc<Contacts>> {
         None
@@ -212,7 +204,7 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
         return Err(Some("it has another cluster key, or one node is of a restored cluster".to_owned()));
     }
     if granted != wish {
-        return Err(Some(release::too_old()));
+        return Err(Some("it does not grant this kind of link".to_owned()));
     }
     pass_gate(io, caller.registry.as_deref()).await;
     let mut proof = Vec::new();

@@ -12,7 +12,6 @@
 //! | `links`, `dialler`, `dial` | a link's buffer; connecting and the keepalive, also for quorum links; the hello |
 //! | `stream`, `credits`, `switch` | a stream as its users see it; its flow control; its way over links and mail |
 //! | `nodes`, `published`, `bridge`, `announce` | the cluster as a group sees it; what all cores share; addresses for clients |
-//! | `release` | which releases of other nodes this one works with |
 //! | `dispatch`, `notice`, `inbox` | `Peers`; mail between cores; the work that waits for a replica |
 //! | `watcher`, `heard`, `summary`, `routing`, `masters` | who leads each group; what leaders tell all nodes; where keys and slots are |
 
@@ -30,7 +29,6 @@ pub mod masters;
 pub mod nodes;
 mod notice;
 pub mod published;
-pub mod release;
 pub mod routing;
 pub mod stream;
 pub mod summary;

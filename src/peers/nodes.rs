@@ -59,10 +59,6 @@ impl Nodes {
         self.switch.network.contacts()
     }
 
-    pub fn has_version(&self, version: u16) -> bool {
-        self.switch.network.has_version(version)
-    }
-
     pub fn is_alive(&self, node: u64) -> bool {
         self.switch.network.is_alive(node)
     }

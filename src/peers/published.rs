@@ -67,19 +67,10 @@ impl Network for Published {
         self.directory()?.addresses.iter().find(|(id, _)| *id == node).map(|(_, address)| *address)
     }
 
-    fn is_outdated(&self, node: u64) -> bool {
-        self.directory().is_some_and(|directory| directory.releases.outdated.contains(&node))
-    }
-
-    /// The cluster's version rises up to a second after the last node has started. Clients need not wait for that.
-    fn has_version(&self, version: u16) -> bool {
-        self.directory().is_some_and(|directory| directory.topology.version().max(directory.releases.version) >= version)
-    }
-
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {
         let known = self.address(node).zip(self.directory().map(|directory| directory.caller.clone()));
         Box::pin(async move {
-            let (address, caller) = known.filter(|_| !self.is_outdated(node)).ok_or(None)?;
+            let (address, caller) = known.ok_or(None)?;
             call(&self.io, &caller, address, (node, endpoint_of(FIRST)), Some(wish)).await
         })
     }

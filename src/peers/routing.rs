@@ -50,7 +50,7 @@ impl RoutingTable {
         put_groups(out, &self.ending);
         put_groups(out, &self.ended);
         put_bytes(out, &self.settings);
-        // The table ends its message, and older releases do not send these bytes.
+        // The table ends its message, so flags that are not set are left out.
         out.extend(self.has_feed.then_some(1));
         out.extend(self.is_read_only.then_some(1));
     }

@@ -24,7 +24,7 @@ pub struct Summary {
     pub routing: Option<RoutingTable>,
 }
 
-/// Copies are sent among the lags, with this bit in their node. Earlier releases know no such node, and ignore them.
+/// Copies are sent among the lags, with this bit in their node.
 const COPY: u64 = 1 << 63;
 
 impl Summary {

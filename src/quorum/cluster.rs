@@ -11,7 +11,7 @@ use crate::repair::hints::Handoff;
 use crate::repair::trees::Repair;
 use crate::serving::requests::Requests;
 use ringkv_base::checksum::checksum;
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, REPAIR_SHARE, RF_DEFAULT, cluster_version};
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, PEER_VERSION_MIN, REPAIR_SHARE, RF_DEFAULT, cluster_version};
 use ringkv_base::record::{NamespaceId, Token, vnode_of};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::{Effect, Planted, Roster, Turn, View};
@@ -184,6 +184,9 @@ impl Cluster {
         if is_newer {
             *self.topology.borrow_mut() = topology.clone();
             self.common.epoch.set(topology.epoch());
+            if self.core() == 0 {
+                self.node.set_version(topology.version());
+            }
             self.find_all();
             self.tell_gossip();
         }
@@ -235,7 +238,7 @@ impl Cluster {
 
     /// The newest version that all of these nodes know, as gossip says; the oldest there is where one is not known to it.
     pub fn version_of_all(&self, nodes: impl IntoIterator<Item = u64>) -> u16 {
-        self.members.borrow().version_of_all(nodes).map_or(CLUSTER_VERSION_MIN, |version| version.min(cluster_version()))
+        self.members.borrow().version_of_all(nodes).map_or(PEER_VERSION_MIN, |version| version.min(cluster_version()))
     }
 
     /// The live nodes that gossip knows.

@@ -57,7 +57,6 @@ use jobs::lanes::Lanes;
 use jobs::lanes::LocalLeader;
 use pubsub::channels::Channels;
 use pubsub::post::{HOST, Post};
-use ringkv_base::limits::STREAM_INDEXES_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::WallMs;
 use ringkv_cluster::groups::GroupId;
@@ -201,17 +200,10 @@ impl Redis {
         self.pause.is_on() || self.monitors.is_on()
     }
 
-    /// Whether a leader may not know this command. It is then refused with `TOO_NEW`, and goes into no job.
-    #[inline(always)]
-    pub fn is_too_new(&self, row: &CommandSpec) -> bool {
-        row.has_flag(Flag::NeedsVersion3)
-            && self.lanes.as_ref().is_some_and(|lanes| !lanes.watcher.nodes.has_version(STREAM_INDEXES_VERSION))
-    }
-
     /// Whether a command on keys must pass its client's session before any partition gets it. Most fail one test of their flags.
     #[inline(always)]
     pub fn needs_session(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        row.has_flag(Flag::NeedsVersion3) | row.has_flag(Flag::ReadsFeed) && (self.is_too_new(row) || feed::reads_feed(row, args))
+        row.has_flag(Flag::ReadsFeed) && feed::reads_feed(row, args)
     }
 
     pub fn leaders(&self) -> Vec<Rc<Redis>> {

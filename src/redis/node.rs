@@ -11,8 +11,6 @@ use std::rc::Rc;
 pub trait Node {
     /// Begins a command in a namespace with a conflict policy.
     fn call_namespace(self: Rc<Self>, namespace: NamespaceId, user: UserId, args: Args<'_>) -> Rc<dyn NamespaceCall>;
-    /// Whether all nodes can read a table of namespaces that has the port's choice.
-    fn stores_port_choice(&self) -> bool;
     /// Stores what the port for Redis Cluster clients shows, unless that is stored already. The table of namespaces has the outcome.
     fn choose_for_port(self: Rc<Self>, choice: PortChoice) -> Boxed<'static, ()>;
     fn is_alive(&self, node: u64) -> bool;

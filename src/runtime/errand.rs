@@ -4,16 +4,16 @@ use ringkv_base::codec::{Malformed, Reader, put_bytes};
 use ringkv_base::record::NamespaceId;
 use ringkv_wire::native::Form;
 
-/// The first byte of the answer to `Errand::Probe`, from a node that understands `Errand::DecideNamespaces`. Older programs send no byte.
+/// The answer to `Errand::Probe`.
 pub const DECIDES_NAMESPACES: u8 = 1;
 
-/// The first byte of `Errand::Partitions`, before the vnodes that it asks about. An older program refuses it, and sends lower numbers.
+/// The first byte of `Errand::Partitions`, before the vnodes that it asks about.
 pub const HOLDINGS: u8 = 6;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
 pub enum Errand<'a> {
-    /// Does the node know conflict policies? An older program ends the link.
+    /// Does the node answer?
     Probe,
     /// Compare the shares of a key (`conflict::compare`), and stamp above `above` from now on (C5).
     Compare { namespace: NamespaceId, key: &'a [u8], above: u64, question: &'a [u8] },
@@ -27,19 +27,19 @@ pub enum Errand<'a> {
     Partitions { bytes: &'a [u8] },
     /// A proposer's question about the next table of namespaces: see `replica::namespace_changes`.
     DecideNamespaces { bytes: &'a [u8] },
-    /// Tell when this core last copied data for a move, and what is wrong with its disk (`replica::stalls`). An older program refuses.
+    /// Tell when this core last copied data for a move, and what is wrong with its disk (`replica::stalls`).
     Progress,
-    /// Tell how clients reach the node (`replica::announce`). An older program refuses.
+    /// Tell how clients reach the node (`replica::announce`).
     Announcement,
-    /// If the node leads the databases, let another one lead (SENTINEL FAILOVER). An older program refuses.
+    /// If the node leads the databases, let another one lead (SENTINEL FAILOVER).
     HandOver,
-    /// List a page of a vnode's keys for a scan (`ringkv_quorum::scan`). An older program refuses.
+    /// List a page of a vnode's keys for a scan (`ringkv_quorum::scan`).
     List { question: &'a [u8] },
-    /// Report the node's load and health (`vitals`). An older program refuses.
+    /// Report the node's load and health (`vitals`).
     Vitals,
-    /// List or read a range that the asker has lost to damage (`ringkv_quorum::repair::witness`). An older program refuses.
+    /// List or read a range that the asker has lost to damage (`ringkv_quorum::repair::witness`).
     Mend { question: &'a [u8] },
-    /// A `ringkv_regions::words::Errand`. An older program refuses.
+    /// A `ringkv_regions::words::Errand`.
     Cells { question: &'a [u8] },
     /// Charge what users with limits have used at the sender (`ringkv_quorum::usage`).
     Usage { report: &'a [u8] },

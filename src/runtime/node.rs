@@ -4,7 +4,7 @@ use super::health::{Health, ailments, vitals};
 use super::namespaces::Durability;
 use super::plan::{Plan, RedisPlan};
 use super::vitals::Vitals;
-use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, REQUEST_PART, STRING_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CLUSTER_VERSION, REDIS_REQUEST_BYTES_MAX, REQUEST_PART, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::metrics::Report;
 use ringkv_engine::recover::NodeStore;
 use ringkv_io::{Io, IpAddr};
@@ -12,6 +12,7 @@ use ringkv_peers::announce::Announcements;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::atomic::Ordering;
 
 /// What a shard knows of its node.
@@ -43,6 +44,17 @@ impl NodeInfo {
             data: plan.data.clone(),
             plan: plan.clone(),
         }
+    }
+
+    /// Whether the node may store and send what this cluster version has added. Nothing else decides that.
+    pub fn has_version(&self, version: u16) -> bool {
+        let known = self.plan.registry.cluster_version.load(Ordering::Acquire);
+        version <= if known == 0 { CLUSTER_VERSION } else { known }
+    }
+
+    /// Core 0 calls it with the version of each new topology. A lone node has that of its folder.
+    pub fn set_version(&self, version: u16) {
+        self.plan.registry.cluster_version.store(version, Ordering::Release);
     }
 
     /// What `ringkv info` begins with. Its state is what `/health` says.

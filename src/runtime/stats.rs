@@ -12,6 +12,7 @@ use ringkv_peers::bridge::{group_at, name_of};
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -242,6 +243,8 @@ const _: () = {
 /// Where the shards of a node publish what they count, for the control core and `info`.
 #[derive(Default)]
 pub struct StatsRegistry {
+    /// See `NodeInfo::has_version`. 0: it is not set.
+    pub(crate) cluster_version: AtomicU16,
     /// Lines for `info` about the program and its machine.
     pub about: std::sync::OnceLock<String>,
     rows: Mutex<Rows>,

@@ -24,7 +24,7 @@ pub struct Vitals {
     pub ailment: Option<String>,
     /// None: the node has just started.
     pub load: Option<Load>,
-    /// None: it runs a release before 0.1.15.
+    /// None: the node has refused the question.
     pub upkeep: Option<Upkeep>,
 }
 

@@ -13,7 +13,7 @@ use crate::front::size_limits;
 use crate::front::strict::{convert, opening};
 use crate::front::{cells, for_redis, session, welcome};
 use crate::warm_ups::WarmUps;
-use ringkv_base::limits::{IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
+use ringkv_base::limits::{IDLE_TICK_MS, PEER_VERSION_MIN, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
 use ringkv_cluster::groups::{FIRST, GroupId};
@@ -174,13 +174,13 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
             }
             others.clone().for_each(|core| mailbox.send(core, Mail::Topology(topology.clone())));
             learn_topology(&shard, &topology);
-        } else {
-            // A lone node upgrades its format at once. On a full disk it tries at the next start.
-            match layout.raise_format(io, cluster_version()).await {
-                Err(error) if error.is_disk_full() => {}
-                other => other?,
-            }
         }
+        // Older programs must refuse the folder from now on. On a full disk the next start tries again.
+        match layout.raise_format(io, if plan.cluster.is_some() { PEER_VERSION_MIN } else { cluster_version() }).await {
+            Err(error) if error.is_disk_full() => {}
+            other => other?,
+        }
+        shard.common.node.set_version(shard.cluster.as_ref().map_or(shard.common.engine.format(), |cluster| cluster.topology().version()));
         others.for_each(|core| mailbox.send(core, Mail::Serve { clock }));
     } else {
         mailbox.send(0, Mail::Opened(Ok(shard.common.engine.clock())));
@@ -297,7 +297,6 @@ fn no_room(error: EngineError, before: Option<u16>, cores: u16) -> StartFailure 
 async fn wait_for_wall_clock(io: &Io, engine: &Engine, in_cluster: bool) {
     let now_ms = io.wall_ms();
     let ahead_ms = hlc_ms(engine.clock()).saturating_sub(now_ms);
-    // Nodes with an older program take no stamp that is far ahead of their clocks.
     if ahead_ms <= if in_cluster { CLUSTER_CLOCK_WAIT_MS_MAX } else { CLOCK_WAIT_MS_MAX } {
         io.sleep(Duration::from_millis(ahead_ms)).await;
     }
@@ -345,9 +344,7 @@ async fn assemble(
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());
     let shared = Rc::new(Shared::new(common.clone(), seed, plan.memory_bytes));
-    if let Some(leading) = &leading {
-        shared.nodes.get_or_init(|| leading.nodes.clone());
-    }
+    if let Some(leading) = &leading {}
     let group = leading.as_ref().map(|leading| leading.nodes.group());
     let databases = Rc::new(Databases::new(&shared, (core, node.cores), group, node.vnodes));
     let lanes = cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()).or(watcher).map(|it| Lanes::new(it, &common));

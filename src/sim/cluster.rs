@@ -73,7 +73,7 @@ use crate::faults::fates::{Fates, any_of, draw_latencies};
 use crate::faults::folders::{Asking, Folders};
 use crate::faults::off_clocks::{OffClock, Wrong};
 use crate::node::{self, Life};
-use ringkv_base::limits::{CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
+use ringkv_base::limits::{CLUSTER_VERSION, RF_DEFAULT, RF_MAX, cluster_version};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
@@ -459,7 +459,7 @@ impl Run {
             users: Vec::new(),
             operator: Rc::new(Operator::new(founding.clone())),
             seen_epoch: 1,
-            seen_version: CLUSTER_VERSION_MIN,
+            seen_version: CLUSTER_VERSION,
             is_eager,
             keeps_disks: false,
             replicas,

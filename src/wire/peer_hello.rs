@@ -11,15 +11,13 @@
 
 use super::frame::Frame;
 use super::native::{WireError, Writer, access, bad, frozen};
-use ringkv_base::limits::{CLUSTER_VERSION_MIN, cluster_version};
+use ringkv_base::limits::{PEER_VERSION_MIN, cluster_version};
 use ringkv_base::time::WallMs;
 
 /// The newest version of the messages between nodes that this build speaks.
 pub fn peer_version() -> u16 {
     cluster_version()
 }
-/// The oldest one.
-pub const PEER_VERSION_MIN: u16 = CLUSTER_VERSION_MIN;
 /// Bytes of a MAC.
 pub const PROOF_BYTES: usize = 32;
 

@@ -1,7 +1,7 @@
 //! The frames of a link that carries many streams to the databases of a node. A frame's id is the number of its stream.
 //!
-//! The dialler asks for such a link in the frame id of its hello, and the welcome repeats that id. A release before 0.1.2 answers with
-//! id 0, and needs a connection for each stream. The bytes of a stream are frames of `relay`, which have checksums.
+//! The dialler asks for such a link in the frame id of its hello, and the welcome repeats that id. The bytes of a stream are frames
+//! of `relay`, which have checksums.
 
 use super::frame::Frame;
 use super::native::{WireError, Writer, access, bad, frozen};

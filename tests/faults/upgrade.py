@@ -4,7 +4,7 @@ The nodes begin with the program of COMMIT. One goes back to it once. The client
 between partitions, and a cache evicts. After each step, every node must have all data and show the right release of each node. In the
 end the replicas must be equal.
 
-A release before 0.1.9 cannot run beside this one. Then one node must refuse to start, and all are upgraded at once.
+A release before 0.1.15 cannot run beside this one. Then one node must refuse to start, and all are upgraded at once.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ def upgrade_at_once(nodes: list[Node], new: str, plan: Plan) -> None:
     with contextlib.suppress(RuntimeError):
         nodes[2].restart(new)
     assert before and not nodes[2].is_running() and files_of(nodes[2].data) == before
-    assert "Upgrade every node to 0.1.9" in nodes[2].said()
+    assert "Upgrade every node to 0.1.15" in nodes[2].said()
     print("beside older nodes it does not start, and changes nothing", flush=True)
     for node in nodes[:2]:
         node.stop()
@@ -159,7 +159,7 @@ def main(given: argparse.Namespace) -> int:
     nodes = cluster(3, "--memory", "512MiB", "--redis-cluster-port", 0, "--redis-cluster-namespace", "accounts", program=[old])
     await_whole(nodes)
     fill(nodes[0], plan := SHORT if given.short else FULL)
-    if [int(number) for number in release_of(old).split(".")] < [0, 1, 9]:
+    if [int(number) for number in release_of(old).split(".")] < [0, 1, 15]:
         upgrade_at_once(nodes, new, plan)
         return 0
     with workers(len(nodes)) as (threads, is_over):

@@ -4,6 +4,7 @@
 //! in `AGAIN`, `RECENT_MAX` pairs at a time, and an answer is smaller than what was refused. The counts see everything.
 
 use super::member::{Address, Versions};
+use ringkv_base::limits::{PEER_VERSION_MIN, TOO_OLD};
 use ringkv_base::time::Mono;
 use std::fmt;
 use std::time::Duration;
@@ -123,6 +124,7 @@ impl fmt::Display for Refusal {
             Reason::OtherVnodes { theirs_log2, ours_log2 } => {
                 write!(f, "{its} ring has {} vnodes, that of {whose} {}", vnodes(theirs_log2), vnodes(ours_log2))
             }
+            Reason::Protocol { theirs, ours } if theirs.max.min(ours.max) < PEER_VERSION_MIN => f.write_str(TOO_OLD),
             Reason::Protocol { theirs, ours } => write!(f, "{its} protocol versions are {theirs}, those of {whose} {ours}"),
             Reason::Format { theirs, ours } => write!(f, "{its} format versions are {theirs}, those of {whose} {ours}"),
             Reason::NotItsAddress { claimed, seen } => write!(f, "{its} gossip address is said to be {claimed}, but it sends from {seen}"),

@@ -7,7 +7,7 @@
 
 use crate::quorum::Replicas;
 use crate::topology::{Refused, Topology, prefix};
-use ringkv_base::limits::{GROUP_REPLICAS_VERSION, RF_DEFAULT, RF_MAX};
+use ringkv_base::limits::{RF_DEFAULT, RF_MAX};
 
 const SIZES: [usize; 2] = [RF_DEFAULT, RF_MAX];
 
@@ -47,9 +47,6 @@ impl Topology {
         if replicas == RF_MAX && self.nodes.iter().filter(|node| node.spec.weight > 0).count() < RF_MAX {
             return refuse("5 replicas need 5 nodes with a weight above 0; add nodes first");
         }
-        if self.version < GROUP_REPLICAS_VERSION {
-            return refuse("5 replicas need cluster version 4, which begins a second after all nodes run 0.1.12 or later");
-        }
         self.add_factor(replicas)?;
         self.next_group_size = Some(replicas as u8);
         self.move_towards(&self.owners.clone())
@@ -59,7 +56,7 @@ impl Topology {
         let largest = self.largest_group_size();
         let is_settled = |vnode: u32| self.group_size(vnode) == self.coming_group_size(vnode) || self.pending_of(vnode).is_some();
         self.group_sizes.iter().chain(&self.next_group_size).all(|size| SIZES.contains(&usize::from(*size)))
-            && (largest == RF_DEFAULT || self.version >= GROUP_REPLICAS_VERSION && self.has_factor(largest))
+            && (largest == RF_DEFAULT || self.has_factor(largest))
             && (self.next_group_size.is_none() || !self.pending.is_empty() && (0..self.vnodes()).all(is_settled))
     }
 }

@@ -16,7 +16,7 @@ use crate::coordinator::Planted;
 use crate::placement::{UNOWNED, place};
 use crate::quorum::majority;
 use crate::topology::{NodeState, Refused, Topology, prefix};
-use ringkv_base::limits::{PARTIAL_OWNERS_VERSION, RF_DEFAULT, RF_MAX};
+use ringkv_base::limits::{RF_DEFAULT, RF_MAX};
 use std::fmt;
 
 /// Epochs of an era: no cluster changes its topology so often.
@@ -86,7 +86,7 @@ impl Topology {
             let (three, all) = (self.replicas(vnode, RF_DEFAULT), self.replicas(vnode, self.largest_factor()));
             let (mut first, mut others) = (left_of(three.owners), left_of(&all.owners[three.owners.len()..]));
             let has_majority = |owners: &[u16]| left_of(owners).len() >= majority(owners.len());
-            let mut is_certain = has_majority(three.owners) && has_majority(all.owners);
+            let is_certain = has_majority(three.owners) && has_majority(all.owners);
             let is_gone = first.is_empty();
             if is_gone {
                 // A node that was taking it over may have a part of it.
@@ -98,12 +98,7 @@ impl Topology {
                 (first, others) = (left_of(self.replicas(vnode, RF_MAX).owners), Vec::new());
             }
             if (1..RF_DEFAULT).contains(&first.len()) && !others.is_empty() {
-                if self.version >= PARTIAL_OWNERS_VERSION {
-                    next.partial.push((vnode, first.len() as u8));
-                } else {
-                    is_certain = false;
-                    others.clear();
-                }
+                next.partial.push((vnode, first.len() as u8));
             }
             damage.gone += u32::from(is_gone);
             damage.uncertain += u32::from(!is_gone && !is_certain);
@@ -139,7 +134,7 @@ impl Topology {
         let is_sound = |(vnode, left): &(u32, u8)| {
             self.owners.get(*vnode as usize).is_some_and(|list| (1..prefix(list, RF_DEFAULT).len()).contains(&usize::from(*left)))
         };
-        let may_have_some = self.version >= PARTIAL_OWNERS_VERSION && self.has_factor(RF_MAX);
+        let may_have_some = self.has_factor(RF_MAX);
         (may_have_some || self.partial.is_empty()) && self.partial.is_sorted_by(|a, b| a.0 < b.0) && self.partial.iter().all(is_sound)
     }
 }
@@ -172,7 +167,7 @@ mod tests {
         assert!(!three.has_forgotten(&next, 2, true, |_, _| false), "it has what it had");
         let mut bytes = Vec::new();
         encode(&next, &mut bytes);
-        assert_eq!(decode(&bytes), Ok(next.clone()), "older programs read it, too");
+        assert_eq!(decode(&bytes), Ok(next.clone()));
         let join =
             Change::Join(NodeSpec { id: 9, native: "10.0.0.9:1".into(), gossip: "10.0.0.9:2".into(), ..next.nodes()[0].spec.clone() });
         let grown = next.apply(&Proposal { cluster: 1, vnodes: 64, epoch: next.epoch(), change: join });
@@ -187,15 +182,15 @@ mod tests {
         ids(topology, topology.replicas(vnode, rf).owners)
     }
 
-    /// Seven nodes at a version, without and with data of five replicas.
-    fn sevens(version: u16) -> [Topology; 2] {
-        let three = changed(&founded(7), Change::Raise { version });
+    /// Seven nodes, without and with data of five replicas.
+    fn sevens() -> [Topology; 2] {
+        let three = founded(7);
         [changed(&three, Change::Factor { rf: 5 }), three]
     }
 
     #[test]
     fn exactly_the_survivors_that_have_a_copy_own_it() {
-        for before in sevens(PARTIAL_OWNERS_VERSION) {
+        for before in sevens() {
             for lost in
                 (0u32..127).filter(|set| set.count_ones() >= 2).map(|set| Vec::from_iter((1..=7).filter(|id| set >> (id - 1) & 1 == 1)))
             {
@@ -217,7 +212,7 @@ mod tests {
 
     #[test]
     fn partial_owners_take_the_first_three_copies_over_also_after_a_cancel() {
-        let [five, _] = sevens(PARTIAL_OWNERS_VERSION);
+        let [five, _] = sevens();
         let (next, _) = five.without(&[2, 4], 1, None).expect("five are left");
         let (vnode, _) = *next.partial.iter().find(|(_, left)| *left == 1).expect("both were among the first three of some vnode");
         assert!(next.needs_every_owner(vnode, 5) && !next.needs_every_owner(vnode, 3));
@@ -227,15 +222,6 @@ mod tests {
         let moving = changed(&cancelled, Change::Rebalance);
         let whole = changed(&moving, Change::MoveDone { vnodes: moving.moving().collect() });
         assert!((0..64).all(|vnode| (holders(&whole, vnode, 3).len(), holders(&whole, vnode, 5).len()) == (3, 5)));
-    }
-
-    #[test]
-    fn beside_older_programs_the_last_two_owners_are_dropped() {
-        let [five, _] = sevens(PARTIAL_OWNERS_VERSION - 1);
-        let (next, damage) = five.without(&[2, 4], 1, None).expect("five are left");
-        let has_lost_one = |vnode: &u32| holders(&five, *vnode, 3).iter().any(|id| [2, 4].contains(id));
-        assert!((0..64).filter(has_lost_one).all(|vnode| holders(&next, vnode, 5) == holders(&next, vnode, 3)));
-        assert_eq!((damage.uncertain as usize, next.partial.len()), ((0..64).filter(has_lost_one).count(), 0));
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use super::settings::{Resize, Work};
 use super::takeover::{all_takers, of_node};
 use super::*;
-use ringkv_base::limits::REMEDIES_VERSION;
 use ringkv_base::prng::{Prng, seeds};
 
 fn spec(id: u64) -> NodeSpec {
@@ -19,8 +18,7 @@ fn apply(topology: &Topology, change: Change) -> Result<Topology, Refused> {
 }
 
 fn founded(nodes: u64) -> Topology {
-    let first = Topology::found(1, 64, (1..=nodes).map(spec).collect()).unwrap().founded().unwrap();
-    apply(&first, Change::Raise { version: REMEDIES_VERSION }).unwrap()
+    Topology::found(1, 64, (1..=nodes).map(spec).collect()).unwrap().founded().unwrap()
 }
 
 fn settled(topology: &Topology) -> Topology {

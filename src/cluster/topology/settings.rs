@@ -5,7 +5,7 @@
 
 use super::{Refused, Topology};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
-use ringkv_base::limits::{MOVE_BYTES_A_SECOND, REMEDIES_VERSION, REPAIR_BYTES_A_SECOND, RF_CHANGING, RFS, SCRUB_BYTES_A_SECOND};
+use ringkv_base::limits::{MOVE_BYTES_A_SECOND, REPAIR_BYTES_A_SECOND, RF_CHANGING, RFS, SCRUB_BYTES_A_SECOND};
 use ringkv_base::record::NamespaceId;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -118,20 +118,12 @@ impl Topology {
         self.factors().chain(self.resize().map(|_| RF_CHANGING))
     }
 
-    pub(super) fn check_remedies(&self) -> Result<(), Refused> {
-        let why = "such changes need cluster version 6, which begins a second after all nodes run 0.1.15 or later";
-        if self.version < REMEDIES_VERSION { Err(Refused::Node { why }) } else { Ok(()) }
-    }
-
-    pub(super) fn set_rate(&mut self, work: Work, mib: Option<u64>) -> Result<(), Refused> {
-        self.check_remedies()?;
+    pub(super) fn set_rate(&mut self, work: Work, mib: Option<u64>) {
         self.settings.rates_mib[work as usize] = mib.map_or(0, |mib| mib.clamp(*RATES_MIB.start(), *RATES_MIB.end()));
-        Ok(())
     }
 
     /// `asked.from` is the number that the namespace was created with. The entries of `removed` namespaces go.
     pub(super) fn begin_resize(&mut self, asked: Resize, removed: &[NamespaceId]) -> Result<(), Refused> {
-        self.check_remedies()?;
         let resize = Resize { from: self.copies_of(asked.namespace, asked.from.into()) as u8, ..asked };
         if !RFS.contains(&resize.to.into()) || !self.has_factor(resize.from.into()) {
             return Err(Refused::Node { why: "a namespace has 1, 3 or 5 replicas" });
@@ -161,8 +153,7 @@ impl Topology {
     pub(super) fn has_sound_settings(&self) -> bool {
         let Settings { rates_mib, copies, resize } = &self.settings;
         let mut factors = copies.values().copied().chain(resize.iter().flat_map(|it| [it.from, it.to]));
-        (self.version >= REMEDIES_VERSION || self.settings == Settings::default())
-            && rates_mib.iter().all(|mib| mib <= RATES_MIB.end())
+        rates_mib.iter().all(|mib| mib <= RATES_MIB.end())
             && factors.all(|rf| self.has_factor(rf.into()))
             && (resize.is_none() || self.pending.len() == self.owners.len())
     }

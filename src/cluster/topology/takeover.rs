@@ -19,7 +19,6 @@ use crate::coordinator::Planted;
 use crate::quorum::majority;
 use crate::repair::forget::{self, Marks};
 use crate::topology::Topology;
-use ringkv_base::limits::REMEDIES_VERSION;
 use ringkv_base::record::NamespaceId;
 pub use ringkv_wire::peer_moves::{MarksIn, MarksOf, Move, Part};
 use std::collections::{BTreeMap, BTreeSet};
@@ -243,7 +242,7 @@ fn takers(topology: &Topology, vnode: u32, rf: usize) -> Vec<u64> {
 
 /// If the owners become two fewer, a majority of those that stay may lack a write. Then they take over, too.
 pub(super) fn takers_among<'a>(topology: &Topology, owners: &'a [u16], pending: &'a [u16]) -> impl Iterator<Item = u16> + use<'a> {
-    let shrinks = pending.len() + 2 <= owners.len() && topology.version() >= REMEDIES_VERSION;
+    let shrinks = pending.len() + 2 <= owners.len();
     pending.iter().copied().filter(move |index| shrinks || !owners.contains(index))
 }
 

@@ -8,7 +8,7 @@ use crate::quorum::Replicas;
 use crate::topology::codec::{DecodeError, decode, encode};
 use crate::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Seating, Standing, Topology};
 use ringkv_base::checksum::checksum;
-use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, GROUP_REPLICAS_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
+use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
 use ringkv_base::prng::{Prng, seeds};
 use std::collections::BTreeSet;
 
@@ -229,8 +229,11 @@ fn every_refusal_is_typed_and_said_in_a_sentence() {
         (apply(&topology, Change::MoveDone { vnodes: vec![1] }), Refused::NotMoving { vnode: 1 }),
         (apply(&pending, Change::MoveDone { vnodes: vec![first, first] }), Refused::NotMoving { vnode: first }),
         (apply(&pending, Change::Leave { node: 1 }), Refused::MovePending { vnodes: pending.moving().len() }),
-        (apply(&topology, Change::Raise { version: 1 }), Refused::Version { ours: 1, asked: 1 }),
-        (apply(&topology, Change::Raise { version: CLUSTER_VERSION + 1 }), Refused::Version { ours: 1, asked: CLUSTER_VERSION + 1 }),
+        (apply(&topology, Change::Raise { version: 1 }), Refused::Version { ours: CLUSTER_VERSION, asked: 1 }),
+        (
+            apply(&topology, Change::Raise { version: CLUSTER_VERSION + 1 }),
+            Refused::Version { ours: CLUSTER_VERSION, asked: CLUSTER_VERSION + 1 },
+        ),
         (apply(&topology.founded().unwrap(), Change::Found), Refused::Founded),
         (apply(&founded(1), Change::Leave { node: 1 }), Refused::NobodyLeft),
         (apply(&founded(1), Change::Weight { node: 1, weight: 0 }), Refused::NobodyLeft),
@@ -301,8 +304,8 @@ fn an_only_founder_has_forgotten_a_join_that_it_has_not_just_accepted() {
 fn the_version_rises_while_vnodes_move_and_nothing_else_changes() {
     THREAD_KNOWS_NEXT_VERSION.set(true);
     let pending = apply(&founded(3), Change::Join(spec(4))).unwrap();
-    let raised = apply(&pending, Change::Raise { version: 2 }).unwrap();
-    assert_eq!(Topology { version: 1, epoch: pending.epoch(), ..raised.clone() }, pending);
+    let raised = apply(&pending, Change::Raise { version: CLUSTER_VERSION + 1 }).unwrap();
+    assert_eq!(Topology { version: CLUSTER_VERSION, epoch: pending.epoch(), ..raised.clone() }, pending);
     let vnode = pending.moving().next().unwrap();
     assert_eq!(raised.standing(vnode, pending.epoch()), Standing::Knows, "nobody's owners have changed");
     let mut bytes = Vec::new();
@@ -451,8 +454,7 @@ fn the_largest_topology_is_small_enough_to_tell() {
 
 fn in_racks(racks: &str) -> Topology {
     let specs = (1..).zip(racks.chars()).map(|(id, rack)| NodeSpec { rack: rack.to_string(), ..spec(id) });
-    let topology = Topology::found(CLUSTER, VNODES, specs.collect()).unwrap().founded().unwrap();
-    apply(&topology, Change::Raise { version: GROUP_REPLICAS_VERSION }).unwrap()
+    Topology::found(CLUSTER, VNODES, specs.collect()).unwrap().founded().unwrap()
 }
 
 fn resized(topology: &Topology, replicas: usize) -> Topology {
@@ -528,8 +530,8 @@ fn groups_change_their_size_by_a_move_that_can_be_cancelled() {
 }
 
 #[test]
-fn a_size_of_groups_needs_upgraded_nodes_that_are_up() {
-    for (topology, replicas) in [(in_racks("abca"), 5), (in_racks("abcabc"), 4), (founded(6).founded().unwrap(), 5)] {
+fn a_size_of_groups_needs_enough_nodes_that_are_up() {
+    for (topology, replicas) in [(in_racks("abca"), 5), (in_racks("abcabc"), 4)] {
         assert!(matches!(apply(&topology, Change::GroupSize { replicas }), Err(Refused::GroupSize { .. })));
     }
     let may =

@@ -63,7 +63,7 @@ impl Words {
     }
 }
 
-/// This prefix asks for a report as JSON. Releases before 0.1.12 refuse it as an unknown word.
+/// This prefix asks for a report as JSON.
 pub const AS_JSON: &str = "--json ";
 
 /// A change as it is asked for.
@@ -607,11 +607,11 @@ mod tests {
         let proposal = |topology: &Topology, change| Proposal { cluster: 0xC1, vnodes: 16, epoch: topology.epoch(), change };
         let still = shown(&founded, false);
         assert!(!shown(&founded, true).contains("nothing moves"));
-        assert!(still.ends_with("nothing moves\n") && still.contains("cluster 00000000000000c1, epoch 2, 16 vnodes, version 1"), "{still}");
+        assert!(still.ends_with("nothing moves\n") && still.contains("cluster 00000000000000c1, epoch 2, 16 vnodes, version 7"), "{still}");
         assert!(still.lines().any(|line| line.starts_with("3 ") && line.contains(" no ") && line.ends_with(" -")), "{still}");
         assert!(still.lines().any(|line| line.starts_with("2 ") && line.ends_with(" 0.1.2")), "{still}");
         let of_one = founded.apply(&proposal(&founded, Change::Factor { rf: 1 })).unwrap();
-        assert!(shown(&of_one, false).contains(", version 1, namespaces of 1, 3 replicas\n"));
+        assert!(shown(&of_one, false).contains(", version 7, namespaces of 1, 3 replicas\n"));
         let replace = Change::Replace { dead: 2, new: spec(4) };
         assert!(loses(&founded, &replace).is_empty() && loses(&of_one, &replace).contains("on node 2 is lost"));
         let join = proposal(&founded, Change::Join(spec(4)));

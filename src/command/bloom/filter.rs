@@ -81,9 +81,8 @@ pub(crate) struct Filter {
 
 impl Filter {
     /// # Errors
-    /// Some node could not read a filter.
+    /// As `Db::work`.
     pub(super) fn new(db: &mut Db<'_>, options: Options) -> Result<Filter, CommandError> {
-        db.need_new_types()?;
         db.work(SIZING_COST)?;
         Ok(Filter::of(options, 0, vec![Layer::sized(0, options.capacity, options.rate_of(0))]))
     }

@@ -93,9 +93,6 @@ impl Old {
 
 /// Sets a key to the document in a head of `TEXT_LAYOUT`. The deadline of the old document stays.
 pub(super) fn store(db: &mut Db<'_>, key: &[u8], old: Option<Old>, head: Vec<u8>) -> Done {
-    if old.is_none() {
-        db.need_new_types()?;
-    }
     let head = db.building(key, |db| finished(db, head))?;
     match old {
         Some(Old { has_trees: false, deadline_ms }) => db.save(key, CollectionType::Json, head, deadline_ms),

@@ -189,8 +189,6 @@ pub(crate) fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
         if !is_root(path) {
             let mut document = Document::open(db, key)?.ok_or(NOT_AT_ROOT)?;
             plan_set(db, &mut document, path, &value, Condition::Always)?;
-        } else if !is_there {
-            db.need_new_types()?;
         }
         values.push(value);
     }

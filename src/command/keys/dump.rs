@@ -81,9 +81,6 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
                 db.work(1)?;
                 entry_of(|| words.iter().map(Vec::as_slice))?;
             }
-            if stream.idempotency.is_some() {
-                Producers::check_version(db)?;
-            }
             stream.messages.iter().try_for_each(|(producer, name, _)| Message { producer, name }.check())?;
             // Groups lie in the key's own cell, with what is pending as long as that is little.
             let name = |group: &PlainGroup, at: usize| group.consumers[at].name.len() + PENDING_BYTES;
@@ -154,7 +151,7 @@ fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, CommandE
         stream.groups.push(Group::of(name, (last, read), consumers, builder.finish(db)?));
     }
     if let Some(about) = idempotency {
-        let producers = stream.producers_mut(db)?;
+        let producers = stream.producers_mut();
         producers.about = about;
         messages.iter().try_for_each(|(producer, name, id)| producers.remember(db, Message { producer, name }, *id))?;
     }

@@ -89,14 +89,11 @@ fn store(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, afte
 
 /// Stores items that `checked` gave. What can fail is found out before the key is removed.
 pub(crate) fn put(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, after: Option<u64>) -> Done {
-    if items.iter().any(|item| matches!(item, Item::Idempotency(_) | Item::Message { .. })) {
-        Producers::check_version(db)?;
-    }
     match (after, items[0]) {
         (None, Item::FilterSlice { .. }) | (Some(_), Item::String(_) | Item::Json(_) | Item::Filter(_)) => return Err(DAMAGED.into()),
         (None, Item::String(text)) => db.check_string_len(text.len())?,
         // A crossing command takes its lock with this look. It should not build twice.
-        (None, Item::Json(_) | Item::Filter(_)) => db.need_new_types().and_then(|()| db.exists(key).map(drop))?,
+        (None, Item::Json(_) | Item::Filter(_)) => _ = db.exists(key)?,
         (None, Item::Slice { len, .. }) => db.check_string_len(len as usize).and_then(|()| db.remove(key).map(drop))?,
         (None, _) => _ = db.remove(key)?,
         (Some(1..), _) if !db.exists(key)? => return Err(LOST.into()),
@@ -277,8 +274,8 @@ fn add_to_stream(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>]) -> Done {
             Item::Consumer { group, .. } | Item::Pending { group, .. } => {
                 add_to_group(db, &mut stream.groups[place(group).ok_or(LOST)?], *item)?;
             }
-            Item::Idempotency(about) => stream.producers_mut(db)?.about = about,
-            Item::Message { message, id } => stream.producers_mut(db)?.remember(db, message, id)?,
+            Item::Idempotency(about) => stream.producers_mut().about = about,
+            Item::Message { message, id } => stream.producers_mut().remember(db, message, id)?,
             _ => {}
         }
     }

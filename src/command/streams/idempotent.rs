@@ -75,7 +75,7 @@ impl<'a> Sender<'a> {
 
 /// Remembers and counts the message of a new entry.
 pub(crate) fn record(db: &mut Db<'_>, stream: &mut Stream, message: Message<'_>, id: Id) -> Done {
-    let producers = stream.producers_mut(db)?;
+    let producers = stream.producers_mut();
     producers.about.added = producers.about.added.saturating_add(1);
     producers.remember(db, message, id)
 }
@@ -99,7 +99,7 @@ pub(crate) fn xcfgset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
         let value = u64::try_from(integer(text)?).ok().filter(|value| (1..=most).contains(value));
         *setting = Some(value.ok_or_else(|| format!("ERR {name} must be between 1 and {most} {unit}"))?);
     }
-    let producers = stream.producers_mut(db)?;
+    let producers = stream.producers_mut();
     let had = producers.about;
     producers.about.duration_s = duration_s.unwrap_or(had.duration_s);
     producers.about.messages_max = messages_max.unwrap_or(had.messages_max);
@@ -124,7 +124,7 @@ pub(crate) fn xidmprecord(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>)
     if stream.entries.see(db, &id.bytes(), |entry| entry.is_none())? {
         return Err("ERR No such message in stream".into());
     }
-    match stream.producers_mut(db)?.find(db, message)? {
+    match stream.producers_mut().find(db, message)? {
         Some(known) if known == id => {}
         Some(_) => return Err("ERR IID already exists for this producer with a different stream ID".into()),
         None => {

@@ -416,14 +416,8 @@ impl Stream {
     }
 
     /// Its `producers`, which are made if need be.
-    ///
-    /// # Errors
-    /// Some node could not read them.
-    pub(crate) fn producers_mut(&mut self, db: &Db<'_>) -> Result<&mut Producers, CommandError> {
-        if self.producers.is_none() {
-            Producers::check_version(db)?;
-        }
-        Ok(self.producers.get_or_insert_with(|| Box::new(Producers::new())))
+    pub(crate) fn producers_mut(&mut self) -> &mut Producers {
+        self.producers.get_or_insert_with(|| Box::new(Producers::new()))
     }
 
     /// # Errors
@@ -475,9 +469,7 @@ impl Stream {
     fn begin_counts(&mut self, db: &mut Db<'_>) -> Result<bool, CommandError> {
         let mut has_begun = false;
         for group in self.groups.iter_mut().filter(|group| group.counts.is_none() && group.pending.root().is_some()) {
-            if db.has_new_types() {
-                (group.counts, has_begun) = (Some(group.counts(db)?), true);
-            }
+            (group.counts, has_begun) = (Some(group.counts(db)?), true);
         }
         Ok(has_begun)
     }

@@ -38,8 +38,6 @@ pub enum Flag {
     IndexRange,
     /// CLIENT PAUSE WRITE holds it back, because it may write or publish.
     MayWrite,
-    /// Nodes before cluster version 3 do not know its name. They would drop the connection that brings it in a job.
-    NeedsVersion3,
     /// It adds only what it takes from another list, so a full disk lets it through.
     MovesElement,
     /// It has no keys, and the port for Redis Cluster clients answers it as the Redis port does.

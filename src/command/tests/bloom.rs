@@ -71,8 +71,6 @@ fn filters_answer_as_in_redis() {
         memory.run(1, |db| run(db, args.args(), &mut Answer { out: &mut out, is_resp3: true })).unwrap();
         assert_eq!(String::from_utf8_lossy(&out).replace("\r\n", " "), reply);
     }
-    memory.has_old_types = true;
-    assert!(memory.ask("bf.add new a").contains("needs release"));
 }
 
 impl Memory {

@@ -109,10 +109,10 @@ fn a_command_that_fails_halfway_spoils_its_transaction_and_one_that_fails_first_
 fn an_entry_that_fits_no_node_is_refused() {
     let fields = format!(" f {}", "v".repeat(1 << 20)).repeat(16);
     assert!(Memory::default().ask(&format!("xadd stream 1{}", fields.repeat(5))).starts_with("ERR an entry of a stream has at most"));
-    for has_old_types in [false, true] {
-        let (mut memory, mut writes) = (Memory { is_warm: true, has_old_types, ..Memory::default() }, Writes::new(false, 1));
+    for is_plain in [false, true] {
+        let (mut memory, mut writes) = (Memory { is_warm: true, is_plain, ..Memory::default() }, Writes::new(false, 1));
         drop(try_out(&mut memory, &mut writes, &format!("xadd stream 1{fields}")));
-        assert_eq!(writes.memory() > writes.memory_max, has_old_types, "older nodes take no node above 16 MiB");
+        assert_eq!(writes.memory() > writes.memory_max, is_plain, "a strict namespace takes no node above 16 MiB");
     }
 }
 

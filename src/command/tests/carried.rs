@@ -137,8 +137,6 @@ fn documents_are_read_and_written_as_redis_has_them() {
     for given in [payload(3, b"\x05\x01{\x00"), payload(4, b"\x05\x01\xa1\x00"), payload(5, b"\x05\x011\x00")] {
         assert_ne!(memory.reply(&[b"restore", b"doc", b"0", &given, b"replace"]), OK);
     }
-    memory.has_old_types = true;
-    assert!(String::from_utf8_lossy(&memory.reply(&[b"restore", b"doc", b"0", &text, b"replace"])).contains("needs release"));
 }
 
 /// Repetitions reach across the parts in which the string is expanded.

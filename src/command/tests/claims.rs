@@ -27,7 +27,7 @@ fn idle_entries_come_by_age_and_before_new_ones() {
 
 #[test]
 fn the_index_changes_no_answer() {
-    let mut both = [false, true].map(|has_old_types| Memory { has_old_types, is_warm: has_old_types, ..Memory::default() });
+    let mut both = [false, true].map(|is_plain| Memory { is_plain, is_warm: is_plain, ..Memory::default() });
     both.iter_mut().for_each(|memory| read_stream(memory, 500));
     let mut prng = Prng::new(1);
     for round in 0..600 {
@@ -45,7 +45,7 @@ fn the_index_changes_no_answer() {
         both.iter_mut().for_each(|memory| memory.passed_ms += 1);
         assert_eq!(both[0].ask(&line), both[1].ask(&line), "{line}");
     }
-    assert!(layout(&both[0]) == 6 && layout(&both[1]) < 5);
+    assert!(layout(&both[0]) == 6 && layout(&both[1]) == 5);
     both[0].check_nodes();
     both[0].ask("xtrim s maxlen 0 delref");
     assert_eq!(layout(&both[0]), 5);

@@ -60,7 +60,7 @@ fn drawn_command(prng: &mut Prng) -> Vec<Vec<u8>> {
 #[ignore = "full tier"]
 fn a_string_in_pieces_answers_as_a_whole_one() {
     for seed in 0..6 {
-        let mut whole = Memory { is_warm: true, has_old_types: true, ..Memory::default() };
+        let mut whole = Memory { is_warm: true, is_plain: true, ..Memory::default() };
         let (mut split, mut prng, mut in_pieces) = (Memory { is_warm: seed % 3 > 0, ..Memory::default() }, Prng::new(seed), 0);
         for step in 0..500 {
             let words = drawn_command(&mut prng);
@@ -109,12 +109,12 @@ fn a_change_of_a_long_string_touches_only_what_it_changes() {
 }
 
 #[test]
-fn strings_stay_whole_while_a_node_cannot_read_pieces() {
-    let mut memory = Memory { is_warm: true, has_old_types: true, ..Memory::default() };
+fn a_whole_string_goes_into_pieces_when_it_changes() {
+    let mut memory = Memory { is_warm: true, is_plain: true, ..Memory::default() };
     assert_eq!(memory.ask("setrange s 2000000 x"), ":2000001");
     assert!(!memory.is_in_pieces("s"));
     assert_eq!(memory.ask("setbit s 134217728 1"), "ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-    memory.has_old_types = false;
+    memory.is_plain = false;
     assert_eq!(memory.ask("append s y"), ":2000002");
     assert!(memory.is_in_pieces("s") && memory.stored_bytes() < 2 * PIECE_BYTES);
     assert_eq!(memory.ask("getrange s -2 -1"), "$2 xy");

@@ -44,7 +44,7 @@ impl Memory {
             let mirror = Mirror { is_off: true, ..Mirror::default() };
             Box::new(Memory { is_warm: true, ids: 1, passed_ms: LATER_MS, keeps_heads: !self.keeps_heads, mirror, ..Memory::default() })
         });
-        memory.has_old_types = self.has_old_types;
+        memory.is_plain = self.is_plain;
         let written = memory.run_as(Some(Mode::Refuses(READONLY)), 77, |db| replay_row(db, &mirror.row).map(|()| keys_of(db.writes)));
         let written = written.unwrap_or_else(|error| panic!("{error:?}: {:.500}", shown(&mirror.row)));
         mirror.written.extend(written.into_iter().chain(keys_of(writes)));

@@ -75,19 +75,13 @@ fn every_kind_of_copy_has_the_messages() {
 }
 
 #[test]
-fn a_payload_of_redis_has_them_and_needs_upgraded_nodes() {
+fn a_payload_of_redis_has_them() {
     let hex = "1b01100000082f79cd900000000000000000004048480000001a00030100010101816602000102010001000181760204010001000101010301816102\
         0101846e616d65058374776f048166028176020a010201000102018176020401ff03810000082f79cd900002810000082f79cd900000000003004064\
         0702017001106fb30167483fc5cfba3e69baf508992c810000082f79cd900001017101c00c810000082f79cd90000202000e002b0cb86be2ca1cf6";
     let payload: Vec<u8> = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
-    let mut memory = Memory { has_old_types: true, ..Memory::default() };
-    memory.ask("xadd s 1 f v");
-    for line in ["xadd s idmp p m * f v", "xcfgset s idmp-maxsize 3", "xidmprecord s p m 1"] {
-        assert!(memory.ask(line).starts_with("ERR IDMP needs release"), "{line}");
-    }
+    let mut memory = Memory::default();
     let restore: [&[u8]; 5] = [b"restore", b"s", b"0", &payload, b"replace"];
-    assert!(String::from_utf8_lossy(&memory.reply(&restore)).contains("ERR IDMP needs release"));
-    memory.has_old_types = false;
     assert_eq!(memory.reply(&restore), b"+OK\r\n");
     assert_eq!(memory.ask("xadd s idmpauto p * name two f v a 1"), "$15 9000000000000-1");
     assert_eq!(memory.ask("xadd s idmp q 12 * f v"), "$15 9000000000000-2");

@@ -8,7 +8,7 @@
 //! | what an invalidation or a leader's reply has exposed to a client of this node | a probe has ended that began later |
 //!
 //! A *probe* asks the leader where its log ends, and ends when this replica has applied that entry. It is the read index of Ongaro's
-//! thesis, section 6.4. All waiting reads share one. It travels as `Note::AskLast`, which earlier releases answer, too.
+//! thesis, section 6.4. All waiting reads share one. It travels as `Note::AskLast`.
 
 use super::Replica;
 use ringkv_base::time::Mono;

@@ -22,8 +22,6 @@ use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::record::{Body, Record, Version};
 use std::ops::Range;
 
-/// The first cluster version whose logs may have deltas.
-pub const DELTAS_VERSION: u16 = 4;
 /// The longest payload that a delta describes. A longer string lies in chunks.
 pub const PAYLOAD_BYTES_MAX: usize = CHUNK_BYTES;
 

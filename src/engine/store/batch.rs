@@ -105,7 +105,7 @@ impl Batch {
     }
 
     /// Says that the last cell probably differs little from the stored one, so the log may get a delta. It must be a head of a database,
-    /// and the batch's only cell at its place. All readers of the log must know `DELTAS_VERSION`.
+    /// and the batch's only cell at its place.
     pub fn mark_changed(&mut self) {
         self.changed.push(self.cells - 1);
     }

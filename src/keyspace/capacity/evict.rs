@@ -155,9 +155,8 @@ impl DatabasePart {
             }
             passed = total.min(passed + taken);
             let due = (u128::from(wanted) * u128::from(passed)).div_ceil(total.into()) as u64;
-            if due > all.freed && taken > 0 && !all.has_nodes {
-                let evicted = self.shared.parts()?.evict(part, policy, due - all.freed, taken).await?;
-                all = Evicted { freed: all.freed + evicted.freed, ..evicted };
+            if due > all.freed && taken > 0 {
+                all.freed += self.shared.parts()?.evict(part, policy, due - all.freed, taken).await?.freed;
             }
         }
         Ok(all)
@@ -203,12 +202,12 @@ impl DatabasePart {
             if limit.policy != Policy::Noeviction {
                 let wanted = taken - limit.bytes_max + (limit.bytes_max / STEP_PART).min(STEP_BYTES_MAX * sizes.len() as u64);
                 let round = wanted.min(taken.div_ceil(ROUND_PART));
-                let Evicted { freed, has_nodes } = self.evict_everywhere(limit.policy, (taken - limit.bytes_max, round), sizes).await?;
+                let Evicted { freed } = self.evict_everywhere(limit.policy, (taken - limit.bytes_max, round), sizes).await?;
                 room.taken.set(taken.saturating_sub(freed));
                 if room.taken.get() <= limit.bytes_max {
                     return Ok(true);
                 }
-                if freed > 0 || has_nodes {
+                if freed > 0 {
                     continue;
                 }
             }
@@ -280,7 +279,7 @@ impl DatabasePart {
             // A key that a client has deleted meanwhile has made room, too.
             freed += bytes;
         }
-        Ok(Evicted { freed, has_nodes: false })
+        Ok(Evicted { freed })
     }
 
     /// Reads the keys at the hand, which moves on, at most once around. After the last keys come the first.

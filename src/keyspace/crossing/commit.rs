@@ -84,7 +84,7 @@ impl Transaction {
         let may_be_large = |share: &Share| share.map.is_none() && shared.has_large_values(share.part.volume);
         let is_large = bytes > shared.commit_bytes_max() && shares.iter().all(may_be_large);
         // A delivery cannot be refused, so what a host would refuse is refused now.
-        let fits = if is_large { bytes <= shared.crossing_bytes_max() } else { crossing.fits_records(&shares, bytes) };
+        let fits = if is_large { bytes <= crate::shared::CROSSING_BYTES_MAX } else { crossing.fits_records(&shares, bytes) };
         if !fits {
             return Err(Stop::TooLarge);
         }

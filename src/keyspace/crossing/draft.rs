@@ -146,7 +146,7 @@ impl Draft<'_> {
         let record_bytes = shared.common.engine.record_bytes_max();
         let may_be_large = || self.sections.iter().all(|section| shared.has_large_values(section.volume));
         if self.bytes() > record_bytes && may_be_large() {
-            shared.common.admit.limits.written_bytes.min(shared.crossing_bytes_max())
+            shared.common.admit.limits.written_bytes.min(crate::shared::CROSSING_BYTES_MAX)
         } else {
             record_bytes
         }
@@ -246,10 +246,6 @@ impl Keyspace for View<'_> {
 
     fn feed_role(&self) -> ringkv_feed::state::Role {
         self.databases.shared.feed.role()
-    }
-
-    fn has_version(&self, version: u16) -> bool {
-        self.databases.shared.has_version(version)
     }
 
     fn has_large_values(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::execution::yielder::{Want, Yielder};
 use crate::figures::{Looks, RunCounts};
 use crate::leading::Planted;
 use crate::places::{PLACES, Part, is_strict};
-use crate::shared::{CROSSING_BYTES_MAX, OLDER_CROSSING_BYTES_MAX};
+use crate::shared::CROSSING_BYTES_MAX;
 use corosensei::CoroutineResult;
 use ringkv_base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
@@ -75,10 +75,9 @@ impl Stop {
         match self {
             Stop::Again => "TRYAGAIN another command has the keys".to_owned(),
             Stop::TooLarge => format!(
-                "ERR a command over several partitions or databases writes at most what a core has of --memory, and {} MiB \
-                 ({} MiB before cluster version 5). This one writes more, or has run into another bound. Nothing of it has happened",
-                CROSSING_BYTES_MAX >> 20,
-                OLDER_CROSSING_BYTES_MAX >> 20
+                "ERR a command over several partitions or databases writes at most what a core has of --memory, and {} MiB. \
+                 This one writes more, or has run into another bound. Nothing of it has happened",
+                CROSSING_BYTES_MAX >> 20
             ),
             Stop::NoRoom(bytes) => format!("TRYAGAIN there is no memory for a reply of {bytes} bytes"),
             Stop::Refused(text) => text.clone(),

@@ -13,7 +13,7 @@ use ringkv_command::db::{New, Space, Write, Writes};
 use ringkv_command::nodes::{Subtrees, remains_key};
 use ringkv_command::stress::{self, Path, Size};
 use ringkv_engine::bulk::Bulk;
-use ringkv_engine::format::delta::{DELTAS_VERSION, PAYLOAD_BYTES_MAX};
+use ringkv_engine::format::delta::PAYLOAD_BYTES_MAX;
 use ringkv_engine::{Admission, Batch, EngineError, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
@@ -331,7 +331,7 @@ impl DatabasePart {
     /// Lets the log take a delta for the batch's last cell, which has a payload of this size.
     #[inline]
     pub(crate) fn allow_delta(&self, batch: &mut Batch, bytes: usize) {
-        if (stress::size(Size::Leaf, DELTA_BYTES_MIN)..=PAYLOAD_BYTES_MAX).contains(&bytes) && self.shared.has_version(DELTAS_VERSION) {
+        if (stress::size(Size::Leaf, DELTA_BYTES_MIN)..=PAYLOAD_BYTES_MAX).contains(&bytes) {
             batch.mark_changed();
         }
     }

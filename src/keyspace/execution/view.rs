@@ -304,10 +304,6 @@ impl Keyspace for View<'_> {
         self.database.shared.feed.role()
     }
 
-    fn has_version(&self, version: u16) -> bool {
-        self.database.shared.has_version(version)
-    }
-
     fn has_large_values(&self) -> bool {
         self.database.shared.has_large_values(self.database.volume)
     }

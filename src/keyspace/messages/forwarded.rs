@@ -33,7 +33,7 @@ pub struct Forwarded {
     pub allowance: Option<usize>,
 }
 
-/// The allowance of a single read whose sender passes the reply on in pieces. Leaders before release 0.1.15 send it whole.
+/// The allowance of a single read whose sender passes the reply on in pieces.
 pub const TAKES_PIECES: usize = usize::MAX - 1;
 
 #[inline]
@@ -82,31 +82,6 @@ impl Forwarded {
     pub fn units(&self, rows: Range<usize>) -> impl Iterator<Item = Range<usize>> {
         let from = move |at| (at < rows.end).then(|| self.unit_at(at));
         std::iter::successors(from(rows.start), move |unit| from(unit.end))
-    }
-
-    pub fn put(&self, out: &mut Vec<u8>) {
-        out.extend([self.number, self.is_resp3.into(), self.is_untouched.into(), self.sees_newest.into()]);
-        self.rows.len().put(out);
-        for Step { args, .. } in self.program.steps(0..self.rows.len()) {
-            args.len().put(out);
-            args.iter().for_each(|word| put_bytes(out, word));
-        }
-    }
-
-    pub fn read(reader: &mut Reader<'_>, user: UserId) -> Decoded<Forwarded> {
-        let ((number, is_resp3), (is_untouched, sees_newest)) = Coded::read(reader)?;
-        let (mut words, mut word_counts) = (OwnedArgs::with_capacity(0, reader.rest().len()), Vec::new());
-        for _ in 0..usize::read(reader)? {
-            let count = u32::read(reader)?;
-            word_counts.push(count);
-            for _ in 0..count {
-                words.push(reader.bytes()?);
-            }
-        }
-        let mut all = Forwarded { number, is_resp3, is_untouched, sees_newest, ..Forwarded::default() };
-        all.read_commands(words.args(), word_counts.into_iter(), user).ok_or(Malformed("an impossible job"))?;
-        all.program.set_words(words);
-        Ok(all)
     }
 
     /// Finds the commands of a job that has arrived. `Program::set_words` must follow, with the same words.
@@ -204,17 +179,5 @@ impl Replies {
     pub fn read_first(reader: &mut Reader<'_>) -> Decoded<Replies> {
         let ends = Some(usize::read_list(reader)?).filter(|ends| ends.is_sorted()).ok_or(Malformed("replies that overlap"))?;
         Ok(Replies { bytes: reader.take(ends.last().copied().unwrap_or(0))?.to_vec(), ends, ..Replies::default() })
-    }
-}
-
-impl Coded for Replies {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.times.put(out);
-        Replies::put_first(&self.ends, &self.bytes, out);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Decoded<Replies> {
-        let times = Coded::read(reader)?;
-        Ok(Replies { times, ..Replies::read_first(reader)? })
     }
 }

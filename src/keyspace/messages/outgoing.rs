@@ -17,21 +17,20 @@ const HEAD_BYTES: usize = HEADER_BYTES + 1;
 const READY_BYTES_MAX: usize = 16 << 10;
 /// Room for the archive behind a large payload.
 const ARCHIVE_BYTES_USUAL: usize = 256;
-/// The largest transaction fits: 3 GiB, and its last request. Offsets have 32 bits. Releases up to 0.1.12 read only 1 GiB.
+/// The largest transaction fits: 3 GiB, and its last request. Offsets have 32 bits.
 const MESSAGE_BYTES_MAX: usize = 3_840 << 20;
 
 /// How the messages of a stream are written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Encoding {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
     /// See `Coded`. A piece begins with its flag.
-    #[default]
     Coded,
     /// See `Archivable`. A piece ends with its flag.
     Archived,
 }
 
-/// A message that can also be sent as a payload of plain bytes, followed by an rkyv archive.
-pub trait Archivable: Coded + 'static {
+/// A message that is sent as a payload of plain bytes, followed by an rkyv archive.
+pub trait Archivable: Sized + 'static {
     fn payload(&self) -> &[u8];
 
     /// A buffer that begins with the payload.
@@ -84,12 +83,9 @@ pub async fn receive_message<T: Coded>(stream: &mut Stream) -> Option<T> {
     receive_with(stream, Encoding::Coded, None, |message| T::decode(&message).ok()).await
 }
 
-/// The same in either encoding. The lease grows with a message of several pieces, and the stream is not read while that waits for room.
-pub fn receive_as<T: Archivable>(stream: &mut Stream, encoding: Encoding, lease: Option<&Lease>) -> impl Future<Output = Option<T>> {
-    receive_with(stream, encoding, lease, move |message| match encoding {
-        Encoding::Coded => T::decode(&message).ok(),
-        Encoding::Archived => T::from_archive(message),
-    })
+/// The same for an archive. The lease grows with a message of several pieces, and the stream is not read while that waits for room.
+pub fn receive_archived<T: Archivable>(stream: &mut Stream, lease: Option<&Lease>) -> impl Future<Output = Option<T>> {
+    receive_with(stream, Encoding::Archived, lease, T::from_archive)
 }
 
 async fn receive_with<T>(
@@ -173,17 +169,14 @@ impl Outgoing {
     }
 
     /// An archived message hands a large payload over.
-    pub fn send_as(&self, encoding: Encoding, message: impl Archivable) {
-        if encoding == Encoding::Coded {
-            return self.send(&message);
-        }
+    pub fn send_archived(&self, message: impl Archivable) {
         let (bytes, len) = (&mut *self.bytes.borrow_mut(), message.payload().len());
         if bytes.is_empty() {
             self.filled.raise();
         }
         if len >= PIECE_BYTES {
             let before = std::mem::take(bytes);
-            put_pieces(encoding, bytes, |out| message.put_archive(out));
+            put_pieces(Encoding::Archived, bytes, |out| message.put_archive(out));
             self.buffered_bytes.update(|buffered| buffered + before.len() + len + len.div_ceil(PIECE_BYTES) * HEAD_BYTES);
             return self.buffers.borrow_mut().extend([Buffer::Framed(before), Buffer::pieces_of(message)]);
         }
@@ -200,7 +193,7 @@ impl Outgoing {
                 return self.buffers.borrow_mut().extend([std::mem::replace(bytes, tail), payload].map(Buffer::Framed));
             }
         }
-        put_pieces(encoding, bytes, |out| {
+        put_pieces(Encoding::Archived, bytes, |out| {
             out.extend_from_slice(message.payload());
             message.put_archive(out);
         });
@@ -273,7 +266,7 @@ mod tests {
         let addresses = lens.map(|len| {
             let message = pattern[..len].to_vec();
             let address = message.as_ptr();
-            out.send_as(Encoding::Archived, message);
+            out.send_archived(message);
             address
         });
         let buffers = Vec::from_iter(out.buffers.take().into_iter().flatten());

@@ -70,7 +70,7 @@ pub enum Step {
     /// Put the data into the snapshot of this name.
     Snapshot(String),
     /// The cut is still in use. Before `Hold`, also keep new long commands out, and wait a while for the commands that hold locks. Answer
-    /// with nothing once they have ended. Releases before 0.1.11 answer so at once.
+    /// with nothing once they have ended.
     Keep,
     End,
     /// `Freeze` for a base of the feed, which has the changes up to this stamp (F6).

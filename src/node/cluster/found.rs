@@ -8,6 +8,7 @@ use super::join::{self, ask};
 use super::restored::StartKey;
 use super::{ClusterConfig, Settled, layout_of, make_folder};
 use crate::Failure;
+use ringkv_base::limits::CLUSTER_VERSION;
 use ringkv_cluster::founding::{self, founding_id};
 use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_cluster::words;
@@ -65,6 +66,9 @@ pub(super) fn settle(
             warn(&format!("founders: their cluster {:016x} exists already, so this node joins it", topology.cluster()));
             join::enter(config, cluster, topology, backend)
         }
+        Ok(topology) if topology.version() != CLUSTER_VERSION => Err(refuse(
+            "founders: another founder has begun with another release; start all founders with one release, on empty folders".to_owned(),
+        )),
         _ => {
             cluster.may_found(config.native).map_err(refuse)?;
             make_folder(config, identity, vnodes, backend)?;

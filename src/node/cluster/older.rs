@@ -7,11 +7,10 @@ use ringkv_config::{HostPort, exit};
 use ringkv_io::driver::Backend;
 use ringkv_io::signal::all;
 use ringkv_io::{SocketAddr, host};
-use ringkv_peers::release;
-use ringkv_quorum::visit::fetch_release;
+use ringkv_quorum::visit::{fetch_topology, is_too_old};
 use std::time::Duration;
 
-/// A node that takes longer counts as down. If it is too old, its links to the databases are refused later.
+/// A node that takes longer counts as down. If it is too old, its gossip and its links are refused later.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 /// Asks the nodes that the operator has named.
@@ -20,15 +19,10 @@ pub(super) fn check(seeds: &[HostPort], key: &StartKey, backend: Backend) -> Res
     let (key, restores) = (key.of_file.clone(), key.restores.get());
     let outdated = run_briefly(backend, move |io| async move {
         let ask = async |address| {
-            let release = io.within(ANSWER_MAX, fetch_release(&io, address, &key, restores, host::wall_ms())).await??;
-            release::is_outdated(&release).then_some(address)
+            let error = io.within(ANSWER_MAX, fetch_topology(&io, address, &key, restores, host::wall_ms())).await?.err()?;
+            is_too_old(&error).then_some(error)
         };
         all(addresses.into_iter().map(&ask).collect()).await.into_iter().flatten().next()
     })?;
-    match outdated {
-        Some(address) => {
-            Err(Failure::new(exit::CONFIG, format!("this node cannot work with the one at {address}: {}", release::too_old())))
-        }
-        None => Ok(()),
-    }
+    outdated.map_or(Ok(()), |why| Err(Failure::new(exit::CONFIG, format!("this node cannot work with the one at {why}"))))
 }

@@ -119,7 +119,7 @@ pub(super) fn summary(nodes: &[NodeRow], view: &DatabasesView, is_founded: bool,
     }
     let loads: Vec<(u64, &Load)> = nodes.iter().filter_map(|row| Some((row.node, row.vitals.load.as_ref()?))).collect();
     if loads.len() < up(nodes) {
-        detail += &format!(" The figures cover {} of the nodes: the others have just started, or run an older release.", loads.len());
+        detail += &format!(" The figures cover {} of the nodes: the others have just started.", loads.len());
     }
     Summary { verdict, grade, detail, tiles: vec![rate(&loads), latency(&loads), rack_tile(nodes), busiest(&loads)] }
 }

@@ -140,7 +140,7 @@ impl Switch {
                 } else {
                     streams == 0 && !self.wants(link.at) && !self.uses_twin(link.at)
                 };
-                if is_over || drill::is_cut_off() || self.network.is_outdated(link.at.node) {
+                if is_over || drill::is_cut_off() {
                     link.close();
                 } else {
                     self.look(&link, is_incoming, if self.network.is_alive(link.at.node) { stretch } else { 1 });

@@ -10,7 +10,7 @@ use super::{Carried, Carrying, Switch};
 use crate::links::{At, Link};
 use std::rc::Rc;
 
-/// A dialler sends a ping with this frame id if the other side may open streams. Releases before 0.1.14 ignore the id.
+/// A dialler sends a ping with this frame id if the other side may open streams.
 pub(super) const TAKES_STREAMS: u64 = 1;
 /// Is set in the number of a stream that the dialled side has opened.
 pub(super) const REVERSED: u64 = 1 << 63;

@@ -4,7 +4,7 @@ use super::Merging;
 use super::failure::Failure;
 use super::sync::Work;
 use ringkv_base::checksum::hash64_seeded;
-use ringkv_base::limits::{ALL_TYPES_VERSION, CHUNK_BYTES};
+use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{self, Levels};
@@ -22,9 +22,6 @@ use ringkv_runtime::namespaces::NamespaceTable;
 use ringkv_wire::command::{ErrorCode, Level};
 use ringkv_wire::resp::{Answer, Args};
 use std::pin::pin;
-use std::time::Duration;
-
-const VERSION_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// What a command came to.
 pub(super) struct Ran {
@@ -46,9 +43,6 @@ impl Merging {
         let prepare = async {
             let open = self.keys.open(self, key).await?;
             open.was_used.set(true);
-            if matches!(row.name, "lpush" | "rpush" | "multi") && !self.has_version(ALL_TYPES_VERSION) {
-                Box::pin(self.await_version(ALL_TYPES_VERSION, deadline)).await;
-            }
             if let Some(cluster) = self.cluster.as_ref().filter(|_| row.reads != Reads::Nothing && levels.read != Level::One) {
                 let ranges = row.ranges(args, &open.state.borrow());
                 Box::pin(self.sync(cluster, Work { key, open: &open, deadline }, &ranges, levels.read)).await?;
@@ -88,19 +82,6 @@ impl Merging {
                 return Ok(ran);
             }
         }
-    }
-
-    fn has_version(&self, version: u16) -> bool {
-        self.cluster.as_ref().map_or_else(|| self.engine.format(), |cluster| cluster.topology().version()) >= version
-    }
-
-    /// Whether the cluster is at this version. A new cluster gets the time to decide that.
-    pub async fn await_version(&self, version: u16, deadline: Mono) -> bool {
-        let until = self.io.now().plus(VERSION_WAIT_MAX.min(deadline.since(self.io.now()) / 2));
-        while !self.has_version(version) && self.cluster.is_some() && self.io.now() < until {
-            self.io.sleep(coordinator::BEHIND_RETRY).await;
-        }
-        self.has_version(version)
     }
 
     /// A new version for shares of a namespace (S2).
@@ -155,7 +136,6 @@ impl Merging {
             version,
             now_ms,
             default_ttl_ms: namespace.default_ttl_ms,
-            has_lists: self.has_version(ALL_TYPES_VERSION),
             merger: (!function.is_empty()).then_some(&merger as Merger<'_>),
             planted: self.planted(),
         };

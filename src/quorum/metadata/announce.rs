@@ -59,8 +59,6 @@ pub(crate) async fn keep_fetching(cluster: Rc<Cluster>, registry: Arc<MemberRegi
 async fn fetch(cluster: &Rc<Cluster>, node: u64) -> Duration {
     let announcement = match cluster.errand(node, 0, Errand::Announcement, cluster.deadline(ANSWER_MS_MAX)).await {
         Ok(bytes) => Announcement::decode(&bytes).ok(),
-        // An older program does not know the question. Clients get its address from the topology.
-        Err(Some(Refusal::NotReplica)) => None,
         Err(Some(_)) => return Duration::ZERO,
         Err(None) => return SILENCE_PAUSE,
     };

@@ -9,7 +9,6 @@ use ringkv_io::Socket;
 use ringkv_peers::announce::{Contact, Contacts};
 use ringkv_peers::bridge::{DatabasesBridge, Directory};
 use ringkv_peers::dial::LinkWish;
-use ringkv_peers::release::Releases;
 use ringkv_runtime::health::ended_certificate;
 use ringkv_wire::peer_hello::PeerHello;
 use std::rc::Rc;
@@ -41,17 +40,11 @@ fn publish(cluster: &Cluster, bridge: &DatabasesBridge) {
         cluster.clock_is_refused(now, wall_ms).or_else(|| ended_certificate(wall_ms)).or_else(|| cluster.watcher.as_ref()?.why_blocked());
     let doubted = health::doubted(cluster, &topology);
     let contacts = Arc::new(contacts(cluster, &topology, &doubted));
-    // Only a node with gossip learns releases. The others are simulated, and run one program.
-    let (announced, others) = (cluster.node.announcements().others(), topology.nodes().iter().map(|node| node.spec.id));
-    let others = others.filter(|node| *node != cluster.me && cluster.registry.is_some());
-    let releases = Releases::of(others.map(|node| (node, announced.get(&node).map_or("", |it| &it.release))));
     let is_same = |last: Arc<Directory>| {
         (&last.addresses, &last.why_refused, &last.doubted, &last.contacts) == (&addresses, &why_refused, &doubted, &contacts)
-            && last.releases == releases
-            && last.topology.version() == topology.version()
     };
     if !bridge.directory().is_some_and(is_same) {
-        bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted, contacts, releases });
+        bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted, contacts });
     }
 }
 

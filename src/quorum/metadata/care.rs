@@ -38,7 +38,7 @@ pub(super) async fn at_all_nodes(cluster: &Rc<Cluster>, word: CareWord, deadline
     let (question, deadline) = (MoveMessage::Words(format!("{} here", word.name())), deadline.min(cluster.deadline(ANSWER_MS_MAX)));
     let ask = async |node: u64| match cluster.requests.ask_move(cluster, At { node, core: 0 }, &question, deadline).await {
         Some(MoveMessage::Said(Ok(said))) => Ok(said),
-        Some(MoveMessage::Said(Err(_))) => Err(format!("node {node} is left out: it runs a release before 0.1.15")),
+        Some(MoveMessage::Said(Err(why))) => Err(format!("node {node} is left out: {why}")),
         _ => Err(format!("node {node} is left out: it does not answer")),
     };
     let said = all(cluster.topology().nodes().iter().map(|node| ask(node.spec.id)).collect()).await;

@@ -179,7 +179,6 @@ fn tell_namespaces(version: u16, bytes: &[u8]) -> Message<'_> {
     if version > CLUSTER_VERSION {
         return Message::NamespacesNext { bytes };
     }
-    debug_assert!(version >= CLUSTER_VERSION_MIN);
     Message::Namespaces { bytes }
 }
 

@@ -2,9 +2,6 @@
 //!
 //! Two changes must not miss each other: both could give the same id to a new namespace. So a majority of the members decides which table
 //! follows the present one (`ringkv_cluster::decide`). The decided table then spreads by its version (`decisions`).
-//!
-//! An older program knows no such decisions, and changes the table only if it is the first member. That rule holds for as long as the
-//! first member runs such a program, or too few members know decisions.
 
 use crate::cluster::Cluster;
 use crate::metadata::decisions::{NAMESPACES_DECISION_KEY, read_namespaces, store_register};
@@ -15,7 +12,7 @@ use ringkv_cluster::decide::{self, Outcome, Step};
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::FOUNDING_EPOCH;
 use ringkv_io::signal::all;
-use ringkv_runtime::errand::{DECIDES_NAMESPACES, Errand};
+use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable};
 use ringkv_runtime::ticket::Ticket;
@@ -25,14 +22,6 @@ use std::rc::Rc;
 
 /// Makes the next table from the present one.
 pub type TableChange<'a> = &'a dyn Fn(&NamespaceTable) -> Result<NamespaceTable, NamespaceError>;
-
-/// Who decides a change.
-pub enum Deciders {
-    /// These members, which are a majority.
-    Members(Vec<u64>),
-    /// This node alone: it is in no cluster, or it is the first member among older programs.
-    ThisNode,
-}
 
 /// A question or an answer of a decision as the bytes of an errand: its kind, then its body.
 fn encode(message: &MoveMessage) -> Vec<u8> {
@@ -52,39 +41,33 @@ impl Cluster {
         self.namespaces_version.get().hlc()
     }
 
-    /// Whether a node knows decisions about namespaces. `None` if it does not answer.
-    async fn decides_namespaces(self: &Rc<Cluster>, node: u64, until: Mono) -> Option<bool> {
+    async fn answers_probe(self: &Rc<Cluster>, node: u64, until: Mono) -> bool {
         while self.is_alive(node) && self.io.now() < until {
-            match self.errand(node, 0, Errand::Probe, until).await {
-                Ok(answer) => return Some(answer.first().is_some_and(|level| *level >= DECIDES_NAMESPACES)),
-                Err(_) => self.io.sleep(TICK).await,
+            if self.errand(node, 0, Errand::Probe, until).await.is_ok() {
+                return true;
             }
+            self.io.sleep(TICK).await;
         }
-        None
+        false
     }
 
-    /// Finds out who can decide a change now, and fetches the newest table that they have.
+    /// Finds a majority of the members that can decide a change now, and fetches the newest table that they have.
     ///
     /// # Errors
     /// A sentence for the operator.
-    pub async fn namespace_deciders(self: &Rc<Cluster>, deadline: Mono) -> Result<Deciders, String> {
-        let topology = self.topology();
-        let (members, until) = (decide::acceptors(&topology), deadline.min(self.io.now().plus(ANSWER_MAX)));
-        let answers = all(members.iter().map(|node| self.decides_namespaces(*node, until)).collect()).await;
-        let said = |answer| members.iter().zip(&answers).filter(move |(_, said)| **said == answer).map(|(node, _)| *node);
-        let (able, older): (Vec<u64>, Vec<u64>) = (said(Some(true)).collect(), said(Some(false)).collect());
-        let first = &topology.members().min_by_key(|node| node.spec.id).ok_or("the cluster has no members yet")?.spec;
-        if able.len() >= majority(members.len()) && !older.contains(&first.id) {
-            all(able.iter().filter(|node| **node != self.me).map(|node| self.begin_comparing_namespaces(*node)).collect()).await;
-            Ok(Deciders::Members(able))
-        } else if older.is_empty() {
-            let silent: Vec<String> = said(None).map(|node| node.to_string()).collect();
-            Err(format!("a change of namespaces needs a majority of the {} members; no answer from {}", members.len(), silent.join(", ")))
-        } else if first.id == self.me {
-            Ok(Deciders::ThisNode)
-        } else {
-            Err(format!("namespaces of a cluster with older programs are changed at its first node, {} at {}", first.id, first.native))
+    pub async fn namespace_deciders(self: &Rc<Cluster>, deadline: Mono) -> Result<Vec<u64>, String> {
+        let (members, until) = (decide::acceptors(&self.topology()), deadline.min(self.io.now().plus(ANSWER_MAX)));
+        if members.is_empty() {
+            return Err("the cluster has no members yet".to_owned());
         }
+        let answers = all(members.iter().map(|node| self.answers_probe(*node, until)).collect()).await;
+        let said = |answer| members.iter().zip(&answers).filter(move |(_, said)| **said == answer).map(|(node, _)| *node);
+        if said(true).count() < majority(members.len()) {
+            let (count, silent) = (members.len(), Vec::from_iter(said(false).map(|node| node.to_string())).join(", "));
+            return Err(format!("a change of namespaces needs a majority of the {count} members; no answer from {silent}"));
+        }
+        all(said(true).filter(|node| *node != self.me).map(|node| self.begin_comparing_namespaces(node)).collect()).await;
+        Ok(said(true).collect())
     }
 
     /// Has `deciders` decide a change, and stores the new table. If another change comes first, this one is made on top of it.

@@ -196,12 +196,7 @@ async fn send(cluster: &Rc<Cluster>, table: &[u8]) -> bool {
 /// Takes in the users of the other members. True: this node has those of a majority.
 async fn fetch(cluster: &Rc<Cluster>) -> bool {
     let hash = hash64(&cluster.users.table().encode());
-    let fetch_from = async |node| match ask(cluster, node, Errand::FetchUsers { hash }).await {
-        Ok(table) => take_in(cluster, &table),
-        // An older program does not know the question. It sends its users by itself if they differ.
-        Err(Some(Refusal::NotReplica)) => has_hash(cluster, node, hash).await == Ok(true) && take_in(cluster, b""),
-        Err(_) => false,
-    };
+    let fetch_from = async |node| ask(cluster, node, Errand::FetchUsers { hash }).await.is_ok_and(|table| take_in(cluster, &table));
     ask_members(cluster, fetch_from).await && !cluster.users.table().is_closed()
 }
 

@@ -1,22 +1,20 @@
-//! A node that starts asks another for its topology or its release. It does so before it has shards, over a link like any other's. Both
+//! A node that starts asks another for its topology. It does so before it has shards, over a link like any other's. Both
 //! show that they have the cluster's key. Zeros stand for the cluster and the node, which it may not know yet.
 
-use ringkv_base::limits::{HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use ringkv_base::limits::{CLUSTER_VERSION_MIN, HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_VERSION_MIN, TOO_OLD};
 use ringkv_base::time::WallMs;
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
 use ringkv_cluster::gossip::wire::{Key, RESTORES_MAX};
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology_codec;
 use ringkv_io::{Boxed, Io, Socket, SocketAddr};
-use ringkv_peers::announce::Announcement;
-use ringkv_runtime::errand::Errand;
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
 use ringkv_wire::native::kind::ERROR;
-use ringkv_wire::peer::{Head, Message, Refusal, decode, encode};
+use ringkv_wire::peer::{Head, Message, decode, encode};
 use ringkv_wire::peer_hello;
-use ringkv_wire::peer_hello::{PEER_VERSION_MIN, PeerHello, peer_version, transcript};
+use ringkv_wire::peer_hello::{PeerHello, peer_version, transcript};
 use std::time::Duration;
 
 /// In a hello: whoever answers is meant.
@@ -36,51 +34,23 @@ pub fn fetch_topology<'a>(
     restores: Option<u16>,
     wall_ms: WallMs,
 ) -> Boxed<'a, Result<(Topology, u16), String>> {
-    Box::pin(async move {
-        let read = |message: Message<'_>| match message {
-            Message::Topology { bytes } => topology_codec::decode(bytes).map_err(|error| error.to_string()),
-            _ => Err("its answer is no topology".to_owned()),
-        };
-        ask(io, address, (key, restores), wall_ms, &Message::FetchTopology, read).await
-    })
+    Box::pin(ask(io, address, (key, restores), wall_ms))
 }
 
-/// The release of the node at `address`, if it answers. See `fetch_topology`.
-pub fn fetch_release<'a>(
-    io: &'a Io,
-    address: SocketAddr,
-    key: &'a Key,
-    restores: Option<u16>,
-    wall_ms: WallMs,
-) -> Boxed<'a, Option<String>> {
-    Box::pin(async move {
-        let read = |message: Message<'_>| {
-            Ok(match message {
-                Message::Errand { bytes } => Announcement::decode(bytes).ok().map(|it| it.release),
-                // Early builds do not know the question.
-                Message::Refused { why: Refusal::NotReplica } => Some("0.1.0".to_owned()),
-                _ => None,
-            })
-        };
-        ask(io, address, (key, restores), wall_ms, &Message::Errand { bytes: &Errand::Announcement.encode() }, read).await.ok()?.0
-    })
+/// Whether an error of `fetch_topology` says that the node runs too old a release.
+pub fn is_too_old(error: &str) -> bool {
+    error.ends_with(TOO_OLD)
 }
 
-async fn ask<T>(
-    io: &Io,
-    address: SocketAddr,
-    (key, restores): (&Key, Option<u16>),
-    wall_ms: WallMs,
-    question: &Message<'_>,
-    read: impl Fn(Message<'_>) -> Result<T, String>,
-) -> Result<(T, u16), String> {
+async fn ask(io: &Io, address: SocketAddr, (key, restores): (&Key, Option<u16>), wall_ms: WallMs) -> Result<(Topology, u16), String> {
     let gone = |error: std::io::Error| format!("{address}: {error}");
     let socket = io.connect_node(address).await.map_err(gone)?;
     let mut nonce = [0; 16];
     nonce[..8].copy_from_slice(&io.random_u64().to_le_bytes());
     nonce[8..].copy_from_slice(&io.random_u64().to_le_bytes());
     let hello = PeerHello {
-        version_min: PEER_VERSION_MIN,
+        // So an old node welcomes it too, and tells its version.
+        version_min: CLUSTER_VERSION_MIN,
         version_max: peer_version(),
         cluster: CLUSTER_UNKNOWN,
         vnodes: 0,
@@ -113,10 +83,17 @@ async fn ask<T>(
     if let Some(ours) = restores.filter(|ours| *ours != key.restores()) {
         return Err(format!("{address}: it is of restore {}, and this node of restore {ours}; those are two clusters", key.restores()));
     }
+    if welcome.version < PEER_VERSION_MIN {
+        return Err(format!("{address}: {TOO_OLD}"));
+    }
     let mut bytes = Vec::new();
     peer_hello::encode_proof(&mut bytes, &key.prove(&transcript(true, &hello, &welcome.nonce)));
-    encode(&mut bytes, 1, Head { epoch: 0, deadline_ms: VISIT_MAX.as_millis() as u32 }, question);
+    encode(&mut bytes, 1, Head { epoch: 0, deadline_ms: VISIT_MAX.as_millis() as u32 }, &Message::FetchTopology);
     io.send(&socket, bytes).await.map_err(gone)?;
+    let read = |message: Message<'_>| match message {
+        Message::Topology { bytes } => topology_codec::decode(bytes).map_err(|error| error.to_string()),
+        _ => Err("its answer is no topology".to_owned()),
+    };
     let answer =
         next_frame(io, &socket, &mut said, PEER_FRAME_BYTES_MAX, |frame| read(decode(frame).map_err(|error| error.what.to_owned())?.1));
     let answer = answer.await.map_err(|why| format!("{address}: {why}"))?;

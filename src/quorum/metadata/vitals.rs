@@ -1,11 +1,9 @@
 //! Core 0 asks other nodes for their load and health (`ringkv_runtime::vitals`): for the page, and for `can-stop`.
 
 use crate::cluster::Cluster;
-use ringkv_base::limits::REMEDIES_VERSION;
 use ringkv_base::time::Mono;
 use ringkv_io::Class;
 use ringkv_io::signal::all;
-use ringkv_peers::release::{VITALS, numbers_of};
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::health::Members;
@@ -18,15 +16,11 @@ const REPLY_MS_MAX: u32 = 2000;
 /// In a cluster with more nodes than this, each node asks less often.
 const NODES_PER_SAMPLE: usize = 50;
 
-/// Asks these nodes at once. None: a node did not reply in time. A node of an older release has empty vitals.
+/// Asks these nodes at once. None: a node did not reply in time.
 pub(crate) async fn fetch(cluster: &Rc<Cluster>, nodes: &[u64], deadline: Mono) -> Vec<(u64, Option<Vitals>)> {
     let ask = async |node: u64| {
         if node == cluster.me {
             return (node, Some(cluster.node.vitals(&cluster.io)));
-        }
-        let release = || cluster.node.announcements().others().get(&node).and_then(|it| numbers_of(&it.release));
-        if cluster.topology().version() < REMEDIES_VERSION && release() < Some(VITALS) {
-            return (node, Some(Vitals::default()));
         }
         match cluster.errand(node, 0, Errand::Vitals, deadline).await {
             Ok(bytes) => (node, Some(Vitals::decode(&bytes).unwrap_or_default())),

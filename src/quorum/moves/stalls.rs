@@ -106,7 +106,7 @@ async fn inquire(cluster: &Rc<Cluster>, topology: &Topology) {
     }
 }
 
-/// The reports of a node's cores. None: a core does not answer. An older program refuses the question, and so gives no report.
+/// The reports of a node's cores. None: a core does not answer.
 async fn ask_cores(cluster: &Rc<Cluster>, node: u64) -> Option<Vec<Report>> {
     let mut reports = Vec::new();
     // The first vnodes lie on the cores in their order.

@@ -1,7 +1,5 @@
 //! What a network may do to messages beside losing them: some come late, some twice, the second time later still. A stream of bytes does
 //! neither, so the simulator has it done here, where a link's messages are taken in. A node never does.
-//!
-//! Some questions of scans are refused, as a node of an older release does.
 
 use crate::cluster::Cluster;
 use ringkv_base::checksum::hash64;
@@ -33,10 +31,6 @@ pub(crate) fn is_held_up(cluster: &Rc<Cluster>, ticket: &Ticket, from: u64, head
         }
         AnyMessage::Repair(message @ RepairMessage::Ask(Ask { question: Question::Push(_), .. })) if one_in(late.pushes_one_in) => {
             encode_repair(&mut bytes, 0, head, message);
-        }
-        AnyMessage::Plain(Message::Errand { bytes }) if matches!(Errand::decode(bytes), Ok(Errand::List { .. })) && one_in(8) => {
-            cluster.refuse_peer(ticket, Refusal::NotReplica);
-            return true;
         }
         AnyMessage::Plain(message @ Message::Errand { bytes: errand })
             if matches!(Errand::decode(errand), Ok(Errand::Cells { .. })) && one_in(late.cells_one_in.max(8)) =>

@@ -11,7 +11,7 @@ use arrayvec::ArrayVec;
 use ringkv_base::drill;
 use ringkv_base::limits::{
     CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
-    PEER_FRAME_BYTES_MAX,
+    PEER_FRAME_BYTES_MAX, PEER_VERSION_MIN, TOO_OLD,
 };
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version, token_of};
 use ringkv_base::time::{Mono, WallMs};
@@ -134,6 +134,9 @@ impl Cluster {
         if drill::is_cut_off() {
             return Err("`ringkv local --cut` has cut it off".into());
         }
+        if hello.version_max < PEER_VERSION_MIN {
+            return Err(TOO_OLD.into());
+        }
         if negotiate(hello.version_min, hello.version_max).is_none() {
             return Err("no version of the messages between nodes in common".into());
         }
@@ -161,9 +164,8 @@ impl Cluster {
             return Err(format!("node id {me} is taken: this node has it"));
         }
         let is_for_databases = group_at(hello.core).is_some() && self.peers.is_some();
-        let is_outdated = || self.node.announcements().others().get(&hello.from).is_some_and(|it| release::is_outdated(&it.release));
-        if is_for_databases && (wish.is_none() || is_outdated()) {
-            return Err(release::too_old());
+        if is_for_databases && wish.is_none() {
+            return Err("a link to the databases must name its traffic".into());
         }
         if !is_for_databases && hello.core >= self.node.cores {
             return Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core));

@@ -167,27 +167,8 @@ impl Cluster {
         let vnode = vnode_of(wanted.first, self.node.vnodes);
         match self.errand(node, vnode, Errand::List { question: &wanted.encode() }, deadline).await {
             Ok(bytes) => Listing::decode(&bytes).map_err(|_| Some(Refusal::Stopped)),
-            Err(Some(Refusal::NotReplica)) => self.list_of_older(node, wanted, deadline).await.ok_or(None),
             Err(why) => Err(why),
         }
-    }
-
-    /// Releases before 0.1.10 refuse `Errand::List`. They tell their keys when repair shows them an empty page.
-    async fn list_of_older(self: &Rc<Cluster>, node: u64, wanted: &PageWanted, deadline: Mono) -> Option<Listing> {
-        let (namespace, vnode) = (wanted.namespace, vnode_of(wanted.first, self.node.vnodes));
-        let after = wanted.after.as_ref().map(|key| place_behind(namespace, key));
-        let span = Span { first: wanted.first, last: TokenRange::of_vnode(namespace, vnode, self.node.vnodes).last, after, until: None };
-        let question = Question::Page(peer_repair::Page { span, absent: Version::ZERO, entries: Vec::new() });
-        let scope = Scope { namespace, vnode, epoch: self.topology().epoch_of(vnode) };
-        let ask = RepairMessage::Ask(Ask { scope, session: None, exchange: 0, turn: 0, question });
-        let (head, answer) = self.requests.ask_repair(self, At { node, core: self.core_of_vnode(node, vnode)? }, &ask, deadline).await?;
-        let RepairMessage::Answer(Answer { reply: Reply::Diff(diff), .. }) = answer else { return None };
-        // With a newer topology, the node may have dropped the vnode while it listed. Without the founding, it may have lost its disk (M3).
-        if head.epoch != self.epoch() || !self.topology().is_founded() {
-            return None;
-        }
-        let places = diff.cells.iter().map(|cell| &cell.place).chain(&diff.until);
-        Some(Listing::of_names(places.map(|place| key_of_place(place).ok()).collect::<Option<_>>()?, diff.until.is_some()))
     }
 
     /// Answers `Errand::List`.

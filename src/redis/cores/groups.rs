@@ -58,7 +58,7 @@ coded_enum!(Question {
     12 => Target(id),
 });
 coded_enum!(OperatorQuestion { 0 => Save, 1 => Copies(replicas) });
-// Release 0.1.3 reads two more counts.
+// The last two counts are unused.
 coded_as!(Greeting, ((Volumes, Pairs), (u64, u64)), |it| ((it.volumes, it.settings.clone()), (0, 0)), |((volumes, settings), _)| {
     Some(Greeting { volumes, settings })
 });
@@ -164,7 +164,6 @@ impl Redis {
                 }
                 self.hear(HOST, word);
             }
-            // Release 0.1.3 also sends words for clients. Those come from its node, too.
             _ => {}
         }
         Ok(())
@@ -202,7 +201,7 @@ mod tests {
         let message = Word::Message { kind: Topic::Channel, channel: b"c"[..].into(), text: b"hi"[..].into() };
         assert_eq!(message.encoded(), b"\x02\x00\x01c\x02hi", "as later versions read it");
         assert!(greeting.leaves_group(true) && !greeting.leaves_group(false) && !message.leaves_group(false));
-        assert!(greeting.encoded().ends_with(b"\x015\0\0"), "as release 0.1.3 reads it");
+        assert!(greeting.encoded().ends_with(b"\x015\0\0"), "as released nodes read it");
         let read = Word::Cached(News::Read { key: b"k"[..].into(), clients: [7, 8][..].into(), by: 9 });
         [greeting, message, read].iter().for_each(|word| try_damaged::<Word>(&word.encoded()));
         try_damaged::<Question>(&Question::Kill(Arc::new([&b"client"[..], b"kill"].into_iter().collect()), 3).encoded());

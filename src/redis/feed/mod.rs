@@ -20,7 +20,6 @@ use crate::cores::words::Question;
 use crate::jobs::lanes::Lanes;
 use crate::jobs::{Caller, Job, Unanswered};
 use ringkv_acl::NODE;
-use ringkv_base::limits::{ANCHORS_VERSION, FEED_VERSION};
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::table::{CommandSpec, Flag, find};
 use ringkv_feed::entry::STREAM;
@@ -31,7 +30,6 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 use std::rc::Rc;
 use std::sync::Arc;
 
-const NOT_UPGRADED: &str = "NOFEED the change feed needs release 0.1.13 or later on all nodes; see `ringkv cluster status`";
 pub(crate) const NO_ANSWER: &str = "TRYAGAIN the leader of the change feed did not answer";
 
 /// The reply to `FEED`: a bulk string or an error. No bytes mean OK.
@@ -84,10 +82,6 @@ impl Redis {
         }
     }
 
-    fn checks_anchors(&self) -> bool {
-        self.lanes.as_ref().is_none_or(|lanes| lanes.watcher.nodes.has_version(ANCHORS_VERSION))
-    }
-
     /// Runs `FEED` at the first host. The caller has checked the rights, and may drop the future.
     async fn ask_feed(self: &Rc<Redis>, words: Arc<OwnedArgs>) -> FeedReply {
         if let Some(lanes) = &self.lanes {
@@ -102,9 +96,6 @@ impl Redis {
 
 /// Each form of `FEED` may run twice, so the lane sends the job to the next leader after a failover.
 async fn ask_leader(lanes: &Rc<Lanes>, args: Args<'_>) -> FeedReply {
-    if !lanes.watcher.nodes.has_version(FEED_VERSION) {
-        return Err(NOT_UPGRADED.to_owned());
-    }
     let mut job = Job::new(Forwarded::default(), Caller { user: NODE, ..Caller::default() });
     job.commands.push(find(b"feed").expect("the table has it"), args, NODE);
     match lanes.send(FIRST, Rc::new(job)).outcome().await {

@@ -186,8 +186,8 @@ impl FeedReader {
         let mut refused = None;
         loop {
             let (after, anchor) = match start {
-                Start::Given(id) if self.redis.checks_anchors() => (id, format!(" {}", Anchor::at(id))),
-                Start::Given(id) | Start::After(id) => (id, String::new()),
+                Start::Given(id) => (id, format!(" {}", Anchor::at(id))),
+                Start::After(id) => (id, String::new()),
                 Start::Oldest | Start::Now => (self.status().await?.first, String::new()),
             };
             match self.fetch_patiently(&format!("feed read {:016x} {after} {wait_ms} {rows}{anchor}", 0)).await {

@@ -1,11 +1,11 @@
-//! The messages of a lane in rkyv. Both ends use them if both know them: see `Greeting`.
+//! The messages of a lane in rkyv.
 //!
 //! ```text
 //! payload: the words of all commands, or all replies | archive: a `Request` or a `Response`
 //! ```
 //!
 //! The archive is validated and read in place. The payload comes first, so the buffer of a large message becomes the job's words, or the
-//! client's output. The layout is frozen, with `Caller` and `Cancel`: another one needs another `Encoding`.
+//! client's output. The layout is frozen, with `Caller` and `Cancel`: another one needs another number in `Greeting`.
 
 use super::frames::{FromLeader, ToLeader, WANTED_MAX};
 use super::{Answered, Caller, Cancel, Job};
@@ -68,7 +68,7 @@ struct Response<'a> {
 
 #[derive(Archive, Serialize)]
 enum Kind<'a> {
-    Done { replies: RepliesHead<'a>, shared_ns: u64, hits: u64, misses: u64, voids_cache: bool, closes: bool },
+    Done { replies: RepliesHead<'a>, shared_ns: u64, hits: u64, misses: u64, unused: bool, closes: bool },
     InDoubt,
     Waits { at_ms: u64, left_ms: u64, words: Sizes<'a> },
     Piece { len: usize },
@@ -264,8 +264,8 @@ impl Archivable for FromLeader {
 
     fn put_archive(&self, out: &mut Vec<u8>) {
         let (number, kind) = match *self {
-            FromLeader::Done { number, answered: Answered { ref replies, shared_ns, hits, misses, voids_cache, closes, leases: _ } } => {
-                (number, Kind::Done { replies: RepliesHead::of(replies), shared_ns, hits, misses, voids_cache, closes })
+            FromLeader::Done { number, answered: Answered { ref replies, shared_ns, hits, misses, closes, leases: _ } } => {
+                (number, Kind::Done { replies: RepliesHead::of(replies), shared_ns, hits, misses, unused: false, closes })
             }
             FromLeader::InDoubt { number } => (number, Kind::InDoubt),
             FromLeader::Waits { number, at_ms, left_ms, ref words } => {
@@ -285,13 +285,10 @@ impl Archivable for FromLeader {
         let response = access::<ArchivedResponse<'_>, Failure>(&message).ok()?;
         let number = response.number.into();
         Some(match response.kind {
-            ArchivedKind::Done { ref replies, shared_ns, hits, misses, voids_cache, closes } => {
+            ArchivedKind::Done { ref replies, shared_ns, hits, misses, unused: _, closes } => {
                 let (replies, [shared_ns, hits, misses]) =
                     (with_payload(replies.read(), message)?, [shared_ns, hits, misses].map(u64::from));
-                FromLeader::Done {
-                    number,
-                    answered: Answered { replies, shared_ns, hits, misses, voids_cache, closes, leases: Vec::new() },
-                }
+                FromLeader::Done { number, answered: Answered { replies, shared_ns, hits, misses, closes, leases: Vec::new() } }
             }
             ArchivedKind::InDoubt => FromLeader::InDoubt { number },
             ArchivedKind::Waits { at_ms, left_ms, ref words } => {
@@ -314,22 +311,35 @@ mod tests {
     use crate::jobs::frames::tests::job_of;
     use ringkv_base::checksum::hash64;
 
-    /// Returns the message's bytes. The older encoding shows what a message means.
-    fn check<T: Archivable>(message: &T) -> Vec<u8> {
+    fn bytes_of(message: &impl Archivable) -> Vec<u8> {
         let mut bytes = message.payload().to_vec();
         message.put_archive(&mut bytes);
+        bytes
+    }
+
+    /// Returns the message's bytes.
+    fn check<T: Archivable>(message: &T) -> Vec<u8> {
+        let bytes = bytes_of(message);
         let buffer = bytes.clone();
         let address = buffer.as_ptr();
         let read = T::from_archive(buffer.into()).unwrap();
-        assert_eq!(read.encoded(), message.encoded());
+        assert_eq!(bytes_of(&read), bytes);
         assert!(read.payload().is_empty() || read.payload().as_ptr() == address, "the payload was copied");
         for at in 0..bytes.len() {
             let changed = [0, 1, 2, 9, 0x80, 0xFF].map(|byte| [&bytes[..at], &[byte], &bytes[at + 1..]].concat());
             for damaged in changed.iter().map(Vec::as_slice).chain([&bytes[..at], &bytes[at..]]) {
-                assert!(T::from_archive(damaged.into()).is_none_or(|read| T::decode(&read.encoded()).is_ok()));
+                assert!(T::from_archive(damaged.into()).is_none_or(|read| T::from_archive(bytes_of(&read).into()).is_some()));
             }
         }
         bytes
+    }
+
+    #[test]
+    fn a_job_has_only_whole_commands_and_transactions() {
+        for lines in [&["get"][..], &["multi", "get a"], &["exec"], &["multi", "multi", "exec"], &[]] {
+            let run = ToLeader::Run { number: 1, acknowledged: 0, is_repeated: false, job: Rc::new(job_of(lines)) };
+            assert!(ToLeader::from_archive(bytes_of(&run).into()).is_none(), "{lines:?}");
+        }
     }
 
     #[test]

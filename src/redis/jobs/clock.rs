@@ -1,6 +1,6 @@
 //! Carries a node's feed clock over a lane, so that a client's next write gets a higher stamp than its last one (F3).
 //!
-//! The clock goes ahead of a job or a reply if it has risen. It is 0 until the feed is first turned on, so older releases get nothing.
+//! The clock goes ahead of a job or a reply if it has risen. It is 0 until the feed is first turned on.
 
 use ringkv_feed::Planted;
 use ringkv_feed::state::Role;

@@ -1,7 +1,7 @@
 //! A large reply for many blocked readers crosses a lane once.
 //!
 //! The first job brings it in a `Share`. Further jobs name that job in a `Same`. `Unshare` follows when the leader has dropped the reply.
-//! The `Done` of all these jobs has an empty reply. Only a sender that has announced `TAKES_SHARED` gets such messages.
+//! The `Done` of all these jobs has an empty reply.
 
 use super::frames::FromLeader;
 use super::serve::Guest;
@@ -32,7 +32,7 @@ pub(super) fn send_shared(redis: &Redis, guest: &Rc<Guest>, number: u64, (reply,
         guest.send(FromLeader::Same { number, first: copy.first });
         return true;
     }
-    if !guest.takes_shared.get() || Rc::strong_count(reply) == 1 {
+    if Rc::strong_count(reply) == 1 {
         return false;
     }
     let Some(lease) = redis.common.admit.account.try_reserve(Stage::Reply, bytes.len()) else { return false };

@@ -1,12 +1,10 @@
-//! What goes over a lane, and its bytes for releases before 0.1.12. Later ones greet in that encoding, and then use `archived`.
+//! What goes over a lane. The greetings are `Coded`, and `archived` has the bytes of all later messages.
 
-use super::{Answered, Caller, Cancel, Job};
+use super::{Answered, Cancel, Job};
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::time::WallMs;
-use ringkv_keyspace::coded::{Coded, Decoded, coded_enum, coded_struct};
-use ringkv_keyspace::outgoing::Encoding;
-use ringkv_keyspace::unattended::{Forwarded, Replies};
-use ringkv_wire::call_id::CallId;
+use ringkv_keyspace::coded::{Coded, Decoded, coded_struct};
+use ringkv_keyspace::unattended::Replies;
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 
@@ -23,8 +21,8 @@ pub(crate) struct Hello {
     pub slots: u32,
 }
 
-/// A `Hello` with the newest encoding that the sender knows, or a term with the one that the leader has chosen.
-pub(crate) struct Greeting<T>(pub T, pub Encoding);
+/// A `Hello` or a term, and then the number of the messages' layout.
+pub(crate) struct Greeting<T>(pub T);
 
 pub(crate) enum ToLeader {
     /// The sender has got `acknowledged` of `FromLeader::Done` over this connection.
@@ -51,15 +49,16 @@ pub(crate) enum ToLeader {
     Clock(u64),
 }
 
-/// A sender that knows `Keep` first sends `More` with this number. No job has it, so leaders before release 0.1.7 ignore it.
+/// `More` with these numbers says something about the lane, since no job has them. A leader of release 0.1.15 sends `Keep` and `Share`
+/// only after the first two.
 pub(crate) const KEEPS_REPLIES: u64 = 0;
-/// The same for `Share`, `Same` and `Unshare`. Leaders before release 0.1.11 ignore it.
 pub(crate) const TAKES_SHARED: u64 = u64::MAX;
-/// With these, a sender says whether replies fill its memory. Leaders before release 0.1.12 ignore them.
+/// Replies fill the sender's memory, or do so no more.
 pub(crate) const CONGESTED: u64 = u64::MAX - 1;
 pub(crate) const RELIEVED: u64 = u64::MAX - 2;
-/// A lane that carries only large jobs begins with this. Those leaders ignore it, too.
+/// A lane that carries only large jobs begins with this.
 pub(crate) const LARGE_JOBS: u64 = u64::MAX - 3;
+const LAYOUT: usize = 1;
 /// No reply is longer, and the account can count that much.
 pub(super) const WANTED_MAX: usize = 1 << 40;
 
@@ -106,87 +105,25 @@ pub(crate) enum FromLeader {
 }
 
 coded_struct!(Hello { id, earlier, slots });
-coded_enum!(ToLeader {
-    0 => Run { number, acknowledged, is_repeated, job },
-    1 => Cancel { number, why },
-    2 => More { number },
-    3 => Unwatch { name },
-    4 => Kept,
-    5 => Clock(stamp),
-});
-coded_enum!(FromLeader {
-    0 => Done { number, answered },
-    1 => InDoubt { number },
-    2 => Waits { number, at_ms, left_ms, words },
-    3 => Piece { number, bytes },
-    4 => Keep { number, replies },
-    5 => Share { number, bytes },
-    6 => Same { number, first },
-    7 => Unshare { first },
-    8 => Clock(stamp),
-});
-coded_enum!(Cancel { 0 => Gone, 1 => Timeout, 2 => Error });
-coded_struct!(Caller { id, user, tracking, watch, slots_node, left_ms, patience_ms });
-
-/// Reads a number at the end of a message. Releases before 0.1.12 do not send it, and ignore it.
-fn trailer(reader: &mut Reader<'_>) -> Decoded<Option<usize>> {
-    (!reader.is_empty()).then(|| usize::read(reader)).transpose()
-}
 
 impl<T: Coded> Coded for Greeting<T> {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.put(out);
-        usize::from(self.1 == Encoding::Archived).put(out);
+        LAYOUT.put(out);
     }
 
     fn read(reader: &mut Reader<'_>) -> Decoded<Greeting<T>> {
-        Ok(Greeting(T::read(reader)?, if trailer(reader)? >= Some(1) { Encoding::Archived } else { Encoding::Coded }))
-    }
-}
-
-impl Coded for Answered {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.replies.put(out);
-        ((self.shared_ns, (self.hits, self.misses)), (self.voids_cache, self.closes)).put(out);
-        self.replies.wanted.put(out);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Decoded<Answered> {
-        let mut replies = Replies::read(reader)?;
-        let ((shared_ns, (hits, misses)), (voids_cache, closes)) = Coded::read(reader)?;
-        replies.wanted = trailer(reader)?.map_or(0, |wanted| wanted.min(WANTED_MAX));
-        Ok(Answered { replies, shared_ns, hits, misses, voids_cache, closes, leases: Vec::new() })
-    }
-}
-
-impl Coded for Job {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.caller.put(out);
-        self.commands.put(out);
-        self.commands.allowance.or((!self.ids.is_empty()).then_some(usize::MAX)).inspect(|allowance| allowance.put(out));
-        // A job ends its message. Ids need cluster version 4.
-        for (position, id) in &self.ids {
-            position.put(out);
-            id.put(out);
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Decoded<Job> {
-        let caller = Caller::read(reader)?;
-        let mut job = Job::new(Forwarded::read(reader, caller.user)?, caller);
-        job.commands.allowance = trailer(reader)?.filter(|allowance| *allowance < usize::MAX);
-        while !reader.is_empty() {
-            job.ids.push((usize::read(reader)?, CallId::read(reader)?));
-        }
-        if job.are_ids_placed() { Ok(job) } else { Err(Malformed("a call id without a command")) }
+        let (first, layout): (T, usize) = Coded::read(reader)?;
+        if layout >= LAYOUT { Ok(Greeting(first)) } else { Err(Malformed("the layout of a lane")) }
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::jobs::Caller;
     use ringkv_command::words::row_of;
-    use ringkv_keyspace::coded::{try_damaged, try_damaged_with_trailers};
+    use ringkv_keyspace::coded::try_damaged;
 
     pub(in crate::jobs) fn job_of(lines: &[&str]) -> Job {
         let mut job = Job { caller: Caller { id: 7, watch: Some((9, 2)), ..Caller::default() }, ..Job::default() };
@@ -198,40 +135,9 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_lane_has_archives_only_if_both_ends_know_them() {
-        let ours = Greeting(7u64, Encoding::Archived).encoded();
-        assert_eq!(u64::decode(&ours), Ok(7));
-        let chosen = [vec![7], ours, vec![7, 2]].map(|bytes| Greeting::<u64>::decode(&bytes).unwrap().1);
-        assert_eq!(chosen, [Encoding::Coded, Encoding::Archived, Encoding::Archived]);
-    }
-
-    #[test]
-    fn damaged_frames_are_refused_or_mean_something() {
-        let job = Rc::new(Job { ids: vec![(4, CallId::default())], ..job_of(&["get a", "multi", "set b 1", "eval return 0", "exec"]) });
-        try_damaged_with_trailers::<ToLeader>(&ToLeader::Run { number: 3, acknowledged: 2, is_repeated: true, job }.encoded(), 2);
-        let replies = Replies { bytes: b":1\r\n+OK\r\n".into(), ends: vec![4, 4, 9], times: vec![(2, 900)], ..Replies::default() };
-        try_damaged_with_trailers::<FromLeader>(
-            &FromLeader::Done { number: 3, answered: Answered { replies, ..Answered::default() } }.encoded(),
-            1,
-        );
-        try_damaged::<Hello>(&Hello { id: (1, 2), earlier: vec![(3, 4)], slots: 5 }.encoded());
-    }
-
-    #[test]
-    fn messages_of_older_releases_have_no_allowance() {
-        let mut job = job_of(&["lpop a"]);
-        let older = job.encoded();
-        job.commands.allowance = Some(70_000);
-        assert!(job.encoded().starts_with(&older));
-        assert_eq!([older, job.encoded()].map(|bytes| Job::decode(&bytes).unwrap().commands.allowance), [None, Some(70_000)]);
-        let older = Answered::decode(&[0, 0, 5, 6, 7, 0, 1]).unwrap();
-        assert_eq!((older.shared_ns, older.hits, older.misses, older.closes, older.replies.wanted), (5, 6, 7, true, 0));
-    }
-
-    #[test]
-    fn a_job_has_only_whole_commands_and_transactions() {
-        for lines in [&["get"][..], &["multi", "get a"], &["exec"], &["multi", "multi", "exec"], &[]] {
-            assert!(Job::decode(&job_of(lines).encoded()).is_err(), "{lines:?}");
-        }
+    fn a_greeting_keeps_its_bytes_and_a_damaged_one_does_no_harm() {
+        assert_eq!(Greeting(7u64).encoded(), [7, 1]);
+        assert_eq!([&[7][..], &[7, 0], &[7, 1], &[7, 2]].map(|bytes| Greeting::<u64>::decode(bytes).is_ok()), [false, false, true, true]);
+        try_damaged::<Greeting<Hello>>(&Greeting(Hello { id: (1, 2), earlier: vec![(3, 4)], slots: 5 }).encoded());
     }
 }

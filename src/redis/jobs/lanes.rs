@@ -17,7 +17,7 @@ use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Io};
 use ringkv_keyspace::follower::Follower;
 use ringkv_keyspace::forwarded::Replies;
-use ringkv_keyspace::outgoing::{Encoding, Outgoing, put_message, receive_as, receive_message};
+use ringkv_keyspace::outgoing::{Outgoing, put_message, receive_archived, receive_message};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
 use ringkv_runtime::Common;
@@ -215,7 +215,6 @@ struct Connection {
     term: u64,
     /// Set if this core leads.
     guest: Option<Weak<dyn LocalGuest>>,
-    encoding: Encoding,
 }
 
 pub(crate) struct Lane {
@@ -359,7 +358,7 @@ impl Lane {
         let connection = self.connection.borrow().clone();
         match connection {
             Some(Connection { guest: Some(guest), .. }) => drop(guest.upgrade().map(|guest| guest.hear(message))),
-            Some(Connection { encoding, .. }) => self.out.send_as(encoding, message),
+            Some(_) => self.out.send_archived(message),
             None => {}
         }
     }
@@ -506,22 +505,22 @@ impl Lane {
         {
             let guest = guest?;
             let closed = self.work.until(|| guest.upgrade().is_none_or(|guest| guest.is_closed()));
-            let connection = Connection { id, term: leader.term, guest: Some(guest.clone()), encoding: Encoding::default() };
+            let connection = Connection { id, term: leader.term, guest: Some(guest.clone()) };
             race(closed, self.keep_transmitting(connection)).await;
             return Some(());
         }
         let greeting = async {
             let mut stream = self.watcher.nodes.open_lane(leader.node).await.ok()?;
             let mut first = Vec::new();
-            put_message(&Greeting(hello, Encoding::Archived), &mut first);
+            put_message(&Greeting(hello), &mut first);
             io.send(&stream.socket, first).await.ok()?;
-            let Greeting::<u64>(term, encoding) = receive_message(&mut stream).await?;
-            (term == leader.term).then_some((stream, encoding))
+            let Greeting::<u64>(term) = receive_message(&mut stream).await?;
+            (term == leader.term).then_some(stream)
         };
-        let (mut stream, encoding) = io.within(CONNECT_MAX, greeting).await??;
+        let mut stream = io.within(CONNECT_MAX, greeting).await??;
         let socket = stream.socket.clone();
-        let receiving = async { while receive_as(&mut stream, encoding, None).await.and_then(|message| self.hear(message)).is_some() {} };
-        let transmitting = self.keep_transmitting(Connection { id, term: leader.term, guest: None, encoding });
+        let receiving = async { while receive_archived(&mut stream, None).await.and_then(|message| self.hear(message)).is_some() {} };
+        let transmitting = self.keep_transmitting(Connection { id, term: leader.term, guest: None });
         race(transmitting, race(receiving, self.out.keep_sending(io, &socket))).await;
         Some(())
     }

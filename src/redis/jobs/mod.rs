@@ -2,7 +2,7 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `frames` | what goes over a lane, and its bytes for older releases |
+//! | `frames` | what goes over a lane |
 //! | `archived` | its bytes in rkyv |
 //! | `lanes` | the sender: it finds the leader, and sends open jobs again after a failover |
 //! | `sharing` | single commands of several clients go in one job |
@@ -81,11 +81,11 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The id in a shared job. Leaders before release 0.1.8 run that like any other.
+    /// The id in a shared job.
     const SEVERAL: u64 = u64::MAX;
     /// The same if each command names keys of several partitions. Those would share a batch anyway (`together`).
     const SEVERAL_CROSSING: u64 = u64::MAX - 1;
-    /// The id in a WAIT that is only about the group that gets it. Leaders before release 0.1.12 ask other groups, too.
+    /// The id in a WAIT that is only about the group that gets it.
     pub(crate) const ONE_GROUP: u64 = u64::MAX - 2;
 }
 
@@ -97,8 +97,6 @@ pub struct Answered {
     pub shared_ns: u64,
     pub hits: u64,
     pub misses: u64,
-    /// The client must empty its cache. Leaders before release 0.1.11 say so after a long read.
-    pub voids_cache: bool,
     /// The client's connection ends behind the replies.
     pub closes: bool,
     /// A leader on the same core pays for the replies until the session has taken them.

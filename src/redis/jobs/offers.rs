@@ -1,7 +1,7 @@
 //! A wake-up is an *offer*. A node may lose power while its clients wait, and what a leader then pops for them is lost. So the leader
 //! first asks the client's node, and pops only when that has answered. An offer lapses after `OFFER_LASTS`, and the next client gets one.
 //!
-//! On a lane, an offer is a `Keep` without replies. Every sender since release 0.1.7 answers that, in order.
+//! On a lane, an offer is a `Keep` without replies. The sender answers that, in order.
 
 use ringkv_base::time::Mono;
 use ringkv_io::signal::Signal;

@@ -22,7 +22,7 @@ use ringkv_engine::{Engine, Seq};
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Boxed, Class};
 use ringkv_keyspace::figures::Count;
-use ringkv_keyspace::outgoing::{Encoding, Outgoing, receive_as, receive_message};
+use ringkv_keyspace::outgoing::{Outgoing, receive_archived, receive_message};
 use ringkv_keyspace::unattended::{Halt, Replies};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::Common;
@@ -213,7 +213,6 @@ pub(crate) struct Guest {
     /// Set if the sender is on this core.
     lane: Option<Weak<Lane>>,
     out: Outgoing,
-    encoding: Cell<Encoding>,
     clock: LaneClock,
     notes: RefCell<Notes>,
     /// None until the notes of earlier leaders are read.
@@ -223,13 +222,10 @@ pub(crate) struct Guest {
     /// How many jobs are done, and the notes of those whose replies the sender may not have.
     done: Cell<u64>,
     unacknowledged: RefCell<VecDeque<(u64, Rc<Slot>)>>,
-    /// The sender knows `Keep`.
-    keeps_replies: Cell<bool>,
     unconfirmed: Unconfirmed,
     backoff: Backoff,
     /// The room for the job that has just arrived.
     next_lease: Cell<Option<Lease>>,
-    pub(super) takes_shared: Cell<bool>,
     is_congested: Cell<bool>,
     /// The sender is on another node.
     is_remote: Cell<bool>,
@@ -242,15 +238,14 @@ pub(crate) struct Guest {
 pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u64, ignores_notes: bool) -> Boxed<'static, Option<()>> {
     Box::pin(async move {
         let (io, socket) = (&redis.common.io, stream.socket.clone());
-        let Greeting::<Hello>(mut hello, encoding) = receive_message(&mut stream).await?;
+        let Greeting::<Hello>(mut hello) = receive_message(&mut stream).await?;
         hello.earlier.retain(|_| !ignores_notes);
         let guest = Guest::open(&redis, hello, None)?;
         guest.is_remote.set(is_remote);
-        guest.encoding.set(encoding);
-        guest.out.send(&Greeting(term, encoding));
+        guest.out.send(&Greeting(term));
         let receiving = async {
             let (mut arriving, empty) = (None, || redis.common.admit.account.charge(Stage::Job, 0));
-            while let Some(message) = receive_as(&mut stream, encoding, arriving.as_ref()).await {
+            while let Some(message) = receive_archived(&mut stream, arriving.as_ref()).await {
                 stream.release();
                 match &message {
                     ToLeader::More { number: LARGE_JOBS } => arriving = Some(empty()),
@@ -309,8 +304,7 @@ impl LocalGuest for Guest {
                 self.begin(redis, number, job, is_repeated);
             }
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),
-            ToLeader::More { number: KEEPS_REPLIES } => self.keeps_replies.set(true),
-            ToLeader::More { number: TAKES_SHARED } => self.takes_shared.set(true),
+            ToLeader::More { number: KEEPS_REPLIES | TAKES_SHARED } => {}
             ToLeader::More { number: state @ (CONGESTED | RELIEVED) } => self.is_congested.set(state == CONGESTED),
             ToLeader::Kept => self.unconfirmed.confirm(),
             ToLeader::Clock(stamp) => self.clock.hear(stamp),
@@ -473,7 +467,7 @@ impl Guest {
         }
         let logged_bytes_max = stress::size(Size::Reply, if self.lane.is_some() { NEAR_NOTE_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX });
         if let Some((ends, bytes)) = replies
-            && let Some(end) = ends.last().filter(|end| **end > logged_bytes_max && self.keeps_replies.get() && !self.is_closed())
+            && let Some(end) = ends.last().filter(|end| **end > logged_bytes_max && !self.is_closed())
         {
             let digest = Digest::of(ends.len(), &bytes[..*end]);
             if last.digest.as_ref() != Some(&digest) {
@@ -487,7 +481,7 @@ impl Guest {
 
     /// Sends the long replies of this turn's finished jobs to their sender, and leaves their digests in the note.
     fn shorten_note(&self, after: Seq, now: Mono) -> Option<Shortened> {
-        (self.lane.is_none() && self.keeps_replies.get() && !self.is_closed() && self.backoff.is_over(now)).then_some(())?;
+        (self.lane.is_none() && !self.is_closed() && self.backoff.is_over(now)).then_some(())?;
         let (mut held, mut offer) = (self.held.borrow_mut(), None);
         let whole = self.notes.borrow_mut().shorten(|number, noted| {
             (noted.bytes.len() > noted.ends.len() * stress::size(Size::Reply, REPLY_BYTES_MIN)).then_some(())?;
@@ -528,7 +522,7 @@ impl Guest {
     }
 
     pub(super) fn takes_offers(&self) -> bool {
-        self.is_remote.get() && self.keeps_replies.get()
+        self.is_remote.get()
     }
 
     pub(super) fn offer(&self, number: u64, now: Mono) -> Rc<Offer> {
@@ -572,7 +566,7 @@ impl Guest {
         match &self.lane {
             _ if self.is_closed() => {}
             Some(lane) => _ = lane.upgrade().map(|lane| lane.hear(message)),
-            None => self.out.send_as(self.encoding.get(), message),
+            None => self.out.send_archived(message),
         }
     }
 }

@@ -69,7 +69,7 @@ impl Flow {
         self.account.reserve(stage, ROOM_BYTES.1).await;
     }
 
-    /// Waits while so much is unread that subscribers are about to be disconnected. A large transaction causes that, or an older node.
+    /// Waits while so much is unread that subscribers are about to be disconnected. A large transaction causes that.
     pub(crate) async fn await_capacity(&self) {
         let unread_max = self.account.limit().midpoint(self.account.cap(Stage::Message));
         self.changed.until(|| !self.is_congested.get() || self.unread() <= unread_max).await;

@@ -288,7 +288,7 @@ impl Tracking {
     pub(crate) fn broadcast(&self, volume: Option<u8>, keys: Arc<[Vec<u8>]>, by: u64, receipt: Receipt) {
         self.tell_by_prefix(volume, &keys, by, receipt);
         self.channels.send_after(receipt, self.channels.peers_tracking(&keys), || {
-            Word::Cached(match volume.filter(|_| self.clients.shared.has_version(TENANTS_VERSION)) {
+            Word::Cached(match volume.filter(|_| self.clients.common.node.has_version(TENANTS_VERSION)) {
                 Some(volume) => News::ChangedIn { volume, keys, by },
                 None => News::Changed { keys, by },
             })

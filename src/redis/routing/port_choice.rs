@@ -26,7 +26,7 @@ pub fn first_choice(redis: &Redis) -> Option<PortChoice> {
 
 /// Stores the first choice, if there is one to make.
 pub(crate) async fn store(redis: &Redis) {
-    if let Some(choice) = first_choice(redis).filter(|_| redis.node().stores_port_choice()) {
+    if let Some(choice) = first_choice(redis) {
         redis.node().choose_for_port(choice).await;
     }
 }
@@ -37,7 +37,7 @@ pub(crate) fn shown_database(redis: &Redis) -> Result<u8, String> {
         return shown;
     }
     let first = first_choice(redis);
-    if first.is_some() && redis.node().stores_port_choice() && !redis.common.namespaces().is_paused() {
+    if first.is_some() && !redis.common.namespaces().is_paused() {
         return Err(NOT_STORED.to_owned());
     }
     match first.or_else(|| redis.common.namespaces().port_choice().cloned()) {

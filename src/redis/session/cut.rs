@@ -7,7 +7,7 @@ use crate::Redis;
 use crate::cores::words::Question;
 use crate::functions::know_functions;
 use ringkv_base::codec::{put_bytes, put_varint};
-use ringkv_base::limits::{ANCHORS_VERSION, DATABASES};
+use ringkv_base::limits::DATABASES;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
 use ringkv_feed::state::Point;
@@ -38,7 +38,7 @@ pub(crate) async fn begin_base(redis: &Rc<Redis>) -> Result<Vec<u8>, CommandErro
     let maps = redis.databases.changed_maps();
     let (cut, Point { history, id }, anchor) = redis.crossing.base(PATIENCE).await?;
     let is_at_rest = maps == redis.databases.changed_maps() && maps.iter().all(|(_, map)| !map.is_moving());
-    let layout = layout_of(redis, &cut).filter(|_| is_at_rest && redis.shared.has_version(ANCHORS_VERSION)).unwrap_or_default();
+    let layout = layout_of(redis, &cut).filter(|_| is_at_rest).unwrap_or_default();
     let [history, id, anchor] = [format!("{history:016x}"), id.to_string(), anchor.to_string()].map(String::into_bytes);
     put_cut(redis, cut, &[&history, &id, &functions, &anchor, &layout], &mut out);
     Ok(out)
@@ -63,7 +63,6 @@ fn step_of_read(redis: &Redis, args: Args<'_>) -> Result<Step, CommandError> {
     let index = number(&args[4])?;
     Ok(match () {
         () if args.is(1, "read") => Step::Read { index, form: Form::Rows, piece: number(&args[5])? },
-        () if !redis.shared.has_version(ANCHORS_VERSION) => return Err(ringkv_command::db::TOO_NEW.into()),
         () if args.is(1, "from") => Step::ReadSome(index, Selection::From(args[5].to_vec())),
         () if args.bytes() > KEYS_BYTES_MAX => return Err("ERR the keys of CUT KEYS have at most 1 MiB".into()),
         () => Step::ReadSome(index, Selection::Keys(args.from(5).iter().map(<[u8]>::to_vec).collect())),

@@ -12,7 +12,7 @@ use ringkv_acl::commands::row_named;
 use ringkv_acl::rights;
 use ringkv_acl::selector::AclRequest;
 use ringkv_base::time::Mono;
-use ringkv_command::db::{CommandError, Done, TOO_NEW};
+use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::CommandSpec;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::within;
@@ -81,10 +81,6 @@ impl Responder {
 impl Dispatcher {
     /// For a command of which `Redis::needs_session` holds. False: it runs as usual.
     pub(super) async fn answer_in_session(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
-        if self.redis.is_too_new(row) {
-            self.refuse(TOO_NEW);
-            return true;
-        }
         // In a transaction, the partition decides whether the key is an ordinary one.
         if self.transaction.is_open() || !self.access.has_databases_elsewhere && !self.redis.has_feed() {
             return false;

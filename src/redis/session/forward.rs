@@ -16,7 +16,6 @@ use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
 use crate::partition::blocking::FOREVER;
 use crate::partition::transaction::{ABORTED, CHECKED_BYTES, NO_MULTI, free_program};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
-use ringkv_base::limits::STREAM_INDEXES_VERSION;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{Action, CommandSpec, How, Server};
@@ -77,9 +76,9 @@ impl Responder {
         self.redis.lanes.clone().expect("the databases lie elsewhere")
     }
 
-    /// What a leader is told of a client at this node's replica port. An older leader knows no replicas, so it must show all keys.
+    /// What a leader is told of a client at this node's replica port.
     fn replica_id(&self, node: u64) -> u64 {
-        if node == ALL_NODES || !self.lanes().watcher.nodes.has_version(STREAM_INDEXES_VERSION) { ALL_NODES } else { replica_id(node) }
+        if node == ALL_NODES { ALL_NODES } else { replica_id(node) }
     }
 
     pub(super) fn caller(&self) -> Caller {
@@ -110,9 +109,6 @@ impl Responder {
     pub(super) fn note_answered(&mut self, answered: &Answered) {
         self.redis.figures.add(Count::Hits, answered.hits);
         self.redis.figures.add(Count::Misses, answered.misses);
-        if answered.voids_cache {
-            self.redis.tracking.void(&self.client, None, Receipt::FULFILLED);
-        }
         if answered.closes {
             self.output.end = Some(End::Done);
         }

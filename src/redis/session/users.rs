@@ -210,7 +210,7 @@ async fn change_users(responder: &mut Responder, row: &CommandSpec, args: Args<'
 
 /// Changes the table, whole or not at all. Gives how many users are gone, and a sentence for each change.
 fn change_table(redis: &Redis, file: Option<&str>, change: impl FnOnce(&mut UserTable) -> Result<(), String>) -> Result<Changed, String> {
-    let takes_limits = redis.first_watcher().is_none_or(|watcher| watcher.nodes.has_version(TENANTS_VERSION));
+    let takes_limits = redis.common.node.has_version(TENANTS_VERSION);
     redis.common.users.change(file, |table| {
         let before = table.clone();
         change(table)?;

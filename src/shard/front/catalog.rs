@@ -4,16 +4,16 @@ use super::operations::{Catalog, CatalogRow};
 use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
-use super::{cells, each_quorum, max_size};
+use super::{cells, max_size};
 use ringkv_base::drill;
-use ringkv_base::limits::{ALL_TYPES_VERSION, LATER_NAMESPACE_FIRST, REMEDIES_VERSION, RF_DEFAULT};
+use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
 use ringkv_quorum::merging::failure::Failure;
-use ringkv_quorum::namespace_changes::{Deciders, TableChange};
+use ringkv_quorum::namespace_changes::TableChange;
 use ringkv_redis::first_choice;
 use ringkv_redis::node::Node;
-use ringkv_runtime::errand::{Errand, HOLDINGS};
+use ringkv_runtime::errand::Errand;
 use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable, PortChoice};
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::call::{TTL_COVERS_ALL, encode_called, items};
@@ -42,30 +42,18 @@ fn optional<T: FromStr<Err: ToString>>(word: &[u8]) -> Result<Option<T>, Failure
 
 /// Stores a changed table, then tells all cores and nodes.
 pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: TableChange<'_>) -> Result<(), Failure> {
-    let mut deciders = Deciders::ThisNode;
     if let Some(cluster) = &shard.cluster {
-        deciders = cluster.namespace_deciders(deadline).await?;
+        let deciders = cluster.namespace_deciders(deadline).await?;
         let before = shard.common.namespaces();
         let after = change(&before).map_err(NamespaceError::sentence)?;
-        if after.has_policies() && !before.has_policies() {
-            probe_nodes(shard, deadline).await?;
-        }
         if after.has_strict() && !before.has_strict() {
             probe_partitions(shard, deadline).await?;
-        }
-        if after.rows().iter().any(|row| each_quorum::is_named(row.levels)) {
-            each_quorum::await_upgrade(shard, deadline).await?;
-        }
-        if after.last_id() >= LATER_NAMESPACE_FIRST && cluster.topology().version() < REMEDIES_VERSION {
-            return Err("no more namespaces fit; removed ones count until all nodes run 0.1.15 or later".into());
         }
         // Whoever moves vnodes has to know how many replicas a namespace has before there is a key of it.
         for new in after.rows().iter().filter(|row| row.id > before.last_id()) {
             cluster.decide_factor(new.replicas.into(), deadline).await?;
         }
-    }
-    if let (Some(cluster), Deciders::Members(members)) = (&shard.cluster, &deciders) {
-        cluster.decide_namespaces(members, change, deadline).await?;
+        cluster.decide_namespaces(&deciders, change, deadline).await?;
     } else {
         let _guard = shard.common.locks.lock(0).await;
         let table = change(&shard.common.namespaces()).map_err(NamespaceError::sentence)?;
@@ -83,29 +71,14 @@ pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Ta
     Ok(())
 }
 
-/// All nodes run a program that knows errands, and with them conflict policies.
-async fn probe_nodes(shard: &Shard, deadline: Mono) -> Result<(), Failure> {
+/// The groups of strict namespaces are founded only when all nodes answer.
+async fn probe_partitions(shard: &Shard, deadline: Mono) -> Result<(), Failure> {
     let Some(cluster) = &shard.cluster else { return Ok(()) };
     for node in cluster.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me) {
         let until = deadline.min(shard.common.io.now().plus(PROBE_MAX));
         while cluster.errand(node, 0, Errand::Probe, deadline).await.is_err() {
             if shard.common.io.now() >= until {
-                return Err(format!("node {node} is down or runs an older program; the first conflict policy needs all nodes").into());
-            }
-            shard.common.io.sleep(AGAIN).await;
-        }
-    }
-    Ok(())
-}
-
-/// The same for strict namespaces. Their groups are founded only when all nodes answer.
-async fn probe_partitions(shard: &Shard, deadline: Mono) -> Result<(), Failure> {
-    let Some(cluster) = &shard.cluster else { return Ok(()) };
-    for node in cluster.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me) {
-        let until = deadline.min(shard.common.io.now().plus(PROBE_MAX));
-        while cluster.errand(node, 0, Errand::Partitions { bytes: &[HOLDINGS] }, deadline).await.is_err() {
-            if shard.common.io.now() >= until {
-                return Err(format!("node {node} is down or runs an older program; the first strict namespace needs all nodes").into());
+                return Err(format!("node {node} is down; the first strict namespace needs all nodes").into());
             }
             shard.common.io.sleep(AGAIN).await;
         }
@@ -159,7 +132,7 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             rows.iter().for_each(|row| out.bulk(row.name.as_bytes()));
         }
         Catalog::MaxSize => {
-            change_catalog(shard, deadline, &max_size::change(shard, name, parsed(words[2])?, deadline).await?).await?;
+            change_catalog(shard, deadline, &max_size::change(shard, name, parsed(words[2])?)?).await?;
         }
         Catalog::MaxSizes => max_size::list(&table, out),
         Catalog::Snapshots => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
@@ -204,7 +177,7 @@ async fn create(shard: &Rc<Shard>, name: &str, terms: &[&[u8]], deadline: Mono) 
         levels: optional(levels)?.unwrap_or(usual),
         replicas: stored_replicas(shard, &policy, parsed(replicas)?),
     };
-    let covers_all = policy == Policy::Strict && shorter.is_some() && shard.merging.await_version(ALL_TYPES_VERSION, deadline).await;
+    let covers_all = policy == Policy::Strict && shorter.is_some();
     if policy == Policy::Strict {
         keep_port_on_database(shard, deadline).await?;
     }
@@ -220,9 +193,6 @@ async fn create(shard: &Rc<Shard>, name: &str, terms: &[&[u8]], deadline: Mono) 
 
 /// Stores what the port for Redis Cluster clients shows, unless that is stored already.
 async fn choose_for_port(shard: &Rc<Shard>, choice: PortChoice, deadline: Mono) -> Result<(), Failure> {
-    if !shard.stores_port_choice() {
-        return Err("the Redis Cluster port's choice of keys needs release 0.1.15 on all nodes".into());
-    }
     // Clients that connect together all ask. One decision serves them.
     let _guard = shard.common.locks.lock(PORT_LOCK).await;
     if shard.common.namespaces().port_choice().is_none() {
@@ -236,11 +206,6 @@ async fn keep_port_on_database(shard: &Rc<Shard>, deadline: Mono) -> Result<(), 
     let has_port = shard.common.node.redis().slots.listen.is_some();
     if !has_port || first_choice(&shard.redis) != Some(PortChoice::FirstDatabase) || keys_of(shard, 0).await? == 0 {
         return Ok(());
-    }
-    if !shard.stores_port_choice() {
-        return Err("the Redis Cluster port shows database 0, and would show this namespace instead: upgrade all nodes first, or start \
-                    them with --redis-cluster-database 0"
-            .into());
     }
     choose_for_port(shard, PortChoice::FirstDatabase, deadline).await
 }

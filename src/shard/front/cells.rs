@@ -4,7 +4,7 @@
 use super::catalog::change_catalog;
 use super::own::OwnRequest;
 use super::shard::Shard;
-use ringkv_base::limits::{CHUNK_BYTES, REGIONS_VERSION};
+use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::record::{NamespaceId, Version, token_of};
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
@@ -92,9 +92,6 @@ fn describe(shard: &Shard, name: &str) -> Result<Description, Failure> {
 async fn change_ties(shard: &Rc<Shard>, name: &str, change: &Change, deadline: Mono) -> Result<(), Failure> {
     if shard.cluster.is_none() && !matches!(change, Change::Load { .. } | Change::Drop { .. }) {
         return Err(ALONE.into());
-    }
-    if !shard.merging.await_version(REGIONS_VERSION, deadline).await {
-        return Err("regions, archives and consumers of a namespace need release 0.1.15 on all nodes".into());
     }
     row_of(&shard.common.namespaces(), name)?;
     let lineage = shard.cluster.as_ref().map_or(0, |cluster| cluster.lineage());

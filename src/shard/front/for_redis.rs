@@ -3,7 +3,6 @@
 use super::own::OwnRequest;
 use super::shard::Shard;
 use ringkv_acl::UserId;
-use ringkv_base::limits::PORT_CHOICE_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::FIRST;
@@ -28,10 +27,6 @@ impl Node for Shard {
     fn call_namespace(self: Rc<Shard>, namespace: NamespaceId, user: UserId, args: Args<'_>) -> Rc<dyn NamespaceCall> {
         let command = Command::NamespaceCall { words: args.iter().collect::<Vec<_>>().into() };
         OwnRequest::begin_for(&self, user, &Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command })
-    }
-
-    fn stores_port_choice(&self) -> bool {
-        self.cluster.as_ref().map_or_else(|| self.common.engine.format(), |cluster| cluster.topology().version()) >= PORT_CHOICE_VERSION
     }
 
     fn choose_for_port(self: Rc<Shard>, choice: PortChoice) -> Boxed<'static, ()> {

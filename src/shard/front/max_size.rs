@@ -2,23 +2,21 @@
 
 use super::shard::Shard;
 use ringkv_base::limits::TENANTS_VERSION;
-use ringkv_base::time::Mono;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable};
 use ringkv_wire::command::ErrorCode;
 use ringkv_wire::resp::Answer;
 
 /// The change of the table that gives a namespace this limit.
-pub(super) async fn change(
+pub(super) fn change(
     shard: &Shard,
     name: &str,
     max_bytes: u64,
-    deadline: Mono,
 ) -> Result<impl Fn(&NamespaceTable) -> Result<NamespaceTable, NamespaceError> + use<>, Failure> {
     if i64::try_from(max_bytes).is_err() {
         return Err(Failure::new(ErrorCode::BadRequest, "a size limit is below 2^63 bytes"));
     }
-    if max_bytes > 0 && !shard.merging.await_version(TENANTS_VERSION, deadline).await {
+    if max_bytes > 0 && !shard.common.node.has_version(TENANTS_VERSION) {
         return Err("a size limit needs release 0.1.16 on all nodes; finish the upgrade first".into());
     }
     let name = name.to_owned();

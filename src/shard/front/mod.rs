@@ -7,7 +7,6 @@ pub(crate) mod census;
 pub(crate) mod clustered;
 mod compare;
 mod counting;
-mod each_quorum;
 pub(crate) mod execute;
 pub(crate) mod for_redis;
 pub(crate) mod gather;

@@ -87,24 +87,6 @@ pub(crate) fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundl
     }
 }
 
-/// Routes a request at `each_quorum` again once all nodes know that level, or refuses it before it has any effect.
-#[cold]
-fn route_after_upgrade(shard: &Rc<Shard>, ticket: Ticket, (form, body): (Form, &[u8]), deadline: Mono) {
-    if !shard.common.admit.begin() {
-        return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
-    }
-    let (kept, shard, body) = (shard.common.keep(&ticket, body.len()), shard.clone(), body.to_vec());
-    drop(shard.common.io.clone().spawn(Class::Foreground, async move {
-        let upgraded = each_quorum::await_upgrade(&shard, deadline).await;
-        drop(kept);
-        shard.common.admit.end();
-        match upgraded {
-            Ok(()) => shard.handle_asked(ticket, &RequestFrame::new(form, &body)),
-            Err(failure) => failure.tell(&shard.common, &ticket),
-        }
-    }));
-}
-
 impl Shard {
     /// Routes one request from a client of this core, or from another core.
     pub(crate) fn handle_asked(self: &Rc<Shard>, ticket: Ticket, asked: &RequestFrame<'_>) {
@@ -121,9 +103,6 @@ impl Shard {
                 Some(row) => self.handle_own(ticket, &Request { namespace: row.id, ..request.clone() }),
                 None => self.common.fail(&ticket, code, message),
             };
-        }
-        if each_quorum::is_named(request.levels) && each_quorum::is_too_new(self) {
-            return route_after_upgrade(self, ticket, (form, body), self.common.deadline(request.deadline_ms));
         }
         if self.common.may_have_limit(request.namespace) && self.is_refused_for_size(&ticket, request) {
             return;

@@ -4,7 +4,7 @@ use super::leaders::maps::{map_of, watcher_of};
 use super::operations::{Catalog, CatalogRow};
 use super::shard::Shard;
 use super::welcome::{address_of, announced};
-use ringkv_base::limits::{DATABASES, GROUP_REPLICAS_VERSION, RF_MAX};
+use ringkv_base::limits::{DATABASES, RF_MAX};
 use ringkv_cluster::groups::{core_of_group, group_of};
 use ringkv_conflict::policy::Policy;
 use ringkv_io::{Class, IpAddr};
@@ -85,7 +85,7 @@ fn answer_routes(shard: &Shard, ticket: &Ticket, known: Option<u64>) {
 fn routes_without_vnodes(shard: &Shard, client: IpAddr) -> Routes {
     let (mut routes, table) = (Routes::default(), shard.common.namespaces());
     routes.epoch = shard.cluster.as_ref().map_or(1, |cluster| cluster.epoch());
-    routes.takes_call_ids = watcher_of(shard).is_some_and(|watcher| watcher.nodes.has_version(GROUP_REPLICAS_VERSION));
+    routes.takes_call_ids = watcher_of(shard).is_some();
     routes.nodes = nodes(shard, client);
     for row in table.rows() {
         let kind = match row.policy {

@@ -119,7 +119,7 @@ impl SizeLimits {
 
 /// Whether the nodes of a cluster tell each other their sizes.
 pub(super) fn shares_sizes(cluster: &Cluster) -> bool {
-    cluster.topology().version() >= TENANTS_VERSION
+    cluster.node.has_version(TENANTS_VERSION)
 }
 
 /// Core 0 sends this node's sizes to the nodes that are up, and gets theirs. Limits need that, and so do the metrics of strict namespaces.

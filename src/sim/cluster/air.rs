@@ -4,7 +4,7 @@
 //! As in life a node's gossip ends with its process and knows nobody when that begins again.
 
 use crate::cluster::{GOSSIP_PORT, PORT, Run, gossip_address, key};
-use ringkv_base::limits::CLUSTER_VERSION_MIN;
+use ringkv_base::limits::PEER_VERSION_MIN;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::{Address, Profile, Rack, Versions};
@@ -266,7 +266,7 @@ impl Run {
 
     pub(crate) fn gossip_me(&self, node: usize) -> Me {
         let spec = &self.specs[node];
-        let versions = Versions { min: CLUSTER_VERSION_MIN, max: self.nodes[node].knows };
+        let versions = Versions { min: PEER_VERSION_MIN, max: self.nodes[node].knows };
         let profile = Profile {
             native: at(spec, PORT),
             gossip: at(spec, GOSSIP_PORT),

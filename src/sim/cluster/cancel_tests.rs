@@ -40,7 +40,6 @@ fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
 #[ignore = "full tier"]
 fn a_move_that_waits_for_a_group_to_return_to_a_dead_owner_says_so() {
     let mut run = Run::without_faults(1, None, 5, 1);
-    // Nodes ask for each other's vitals only once gossip has told their releases.
     run.air = Some(Air::draw(&run.world, &mut run.prng, false));
     run.boot_with_groups();
     assert_eq!(ask_first_node(&run, "incr count"), ":1");

@@ -9,7 +9,7 @@ use crate::cluster::shape::wants_five_replicas;
 use crate::cluster::{Run, address, gossip_address};
 use crate::faults::estranged::Estranged;
 use crate::faults::rot::ROT;
-use ringkv_base::limits::{GROUP_REPLICAS_VERSION, RF_DEFAULT, RF_MAX};
+use ringkv_base::limits::{RF_DEFAULT, RF_MAX};
 use ringkv_base::time::Mono;
 use ringkv_client::Answer;
 use ringkv_cluster::takeover::all_takers;
@@ -411,7 +411,7 @@ impl Run {
 
     /// Perhaps changes the size of the Raft groups. They grow soon, so that other changes and faults meet five replicas.
     fn order_group_size(&mut self, known: &Topology) -> bool {
-        if self.databases.is_none() || known.version() < GROUP_REPLICAS_VERSION {
+        if self.databases.is_none() {
             return false;
         }
         if known.least_group_size() < RF_MAX && known.nodes().len() >= RF_MAX && self.prng.one_in(2) {

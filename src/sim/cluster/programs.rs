@@ -4,7 +4,7 @@
 //! What must hold: the cluster is never at a version that one of its nodes does not know, and once all know it, it comes to be.
 
 use crate::cluster::{Run, STUCK};
-use ringkv_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, cluster_version};
+use ringkv_base::limits::{CLUSTER_VERSION, cluster_version};
 use ringkv_cluster::topology::Topology;
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ impl Run {
         loop {
             self.look_at_operator();
             let known = self.operator.known();
-            let all = known.nodes().iter().map(|node| self.nodes[node.spec.id as usize - 1].knows).min().unwrap_or(CLUSTER_VERSION_MIN);
+            let all = known.nodes().iter().map(|node| self.nodes[node.spec.id as usize - 1].knows).min().unwrap_or(CLUSTER_VERSION);
             if known.version() >= all {
                 return Ok(());
             }

@@ -6,7 +6,6 @@ use crate::cluster::catch_up_tests::three_nodes;
 use crate::cluster::shape::Shape;
 use crate::cluster::{COMPARED, FaultSet, Run, Setup, VNODES, address};
 use crate::conflicts::create_namespace;
-use ringkv_base::limits::REGIONS_VERSION;
 use ringkv_base::record::{Body, Expiry, NAMESPACE_DEFAULT, Record, Version};
 use ringkv_base::time::HLC_COUNTER_BITS;
 use ringkv_client::{Answer, ClientError, Data};
@@ -130,23 +129,10 @@ fn name_each_quorum(run: &mut Run) -> [Option<ClientError>; 4] {
     })
 }
 
-/// An older node could not read a table of namespaces with that level.
 #[test]
 #[ignore = "full tier"]
-fn each_quorum_has_no_effect_until_the_upgrade_is_complete() {
-    let mut run = three_nodes();
-    for error in name_each_quorum(&mut run) {
-        assert!(matches!(&error, Some(ClientError::Failed { message, .. }) if message.contains("0.1.15 on all nodes")), "{error:?}");
-    }
-    let read = at(&mut run, 1, Level::All, async |quiet| quiet.ask(NAMESPACE_DEFAULT, Command::Get { key: b"key" }).await);
-    assert!(matches!(read, Ok(Ok(Answer::Absent))), "{read:?}");
-}
-
-#[test]
-#[ignore = "full tier"]
-fn each_quorum_waits_until_a_new_cluster_has_decided_its_version() {
+fn a_new_cluster_takes_each_quorum_at_once() {
     let mut run = new_cluster();
-    assert!(run.operator.known().version() < REGIONS_VERSION);
     let errors = name_each_quorum(&mut run);
     assert!(errors.iter().all(Option::is_none), "{errors:?}");
 }

@@ -8,7 +8,6 @@ use crate::databases::{Nodes, Talk};
 use crate::stress::reply::Reply;
 use crate::stress::writer::{Command, Word, command};
 use ringkv_base::limits::RF_DEFAULT;
-use ringkv_command::db::TOO_NEW;
 use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
 use ringkv_feed::page::{LongRow, Page};
@@ -20,8 +19,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Errors that pass by themselves, beside `TROUBLES`. The last two come from a node that has not heard of the cluster's version.
-const PASSING: [&str; 3] = ["BUSY ", TOO_NEW, "ERR the change feed needs release"];
+/// Errors that pass by themselves, beside `TROUBLES`.
+const PASSING: [&str; 1] = ["BUSY "];
 /// Far less than the tools take, so that small pages have several fragments.
 const FRAGMENT_BYTES: usize = 200_000;
 

@@ -314,20 +314,6 @@ fn a_wait_outlives_the_time_for_which_notes_are_kept() {
 }
 
 #[test]
-fn no_job_has_a_command_that_an_older_leader_lacks() {
-    let mut cluster = Cluster::new(4);
-    let site = cluster.run.sites[0].0.clone();
-    cluster.start("k", false, async move |client| {
-        site.sees_older_node.set(true);
-        client.expect("incr @; increx @; xcfgset @; xidmprecord @ p m 1; incr @", "1; -ERR; -ERR; -ERR; 2").await?;
-        client.expect("multi; incr @; increx @; exec", "OK; QUEUED; -ERR; -EXECABORT").await?;
-        site.sees_older_node.set(false);
-        client.expect("increx @", "3 1").await
-    });
-    cluster.finish();
-}
-
-#[test]
 fn timeouts_go_on_counting() {
     let mut cluster = Cluster::new(4);
     let waits = [

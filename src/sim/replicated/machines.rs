@@ -3,7 +3,7 @@
 use super::clients::History;
 use crate::faults::ages::draw_memtable_bytes;
 use crate::scenario::small_engine;
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS, STREAM_INDEXES_VERSION};
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
 use ringkv_base::prng::Prng;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
@@ -32,8 +32,6 @@ pub(crate) struct Machine {
     pub me: u64,
     pub placement: RefCell<Option<Arc<Placement>>>,
     pub blocked_leader: Cell<Option<u64>>,
-    /// It takes some node for one of the cluster version before this one.
-    pub sees_older_node: Cell<bool>,
     clock_off_ms: Cell<i64>,
     history: Rc<History>,
 }
@@ -47,7 +45,6 @@ impl Machine {
             me,
             placement: RefCell::default(),
             blocked_leader: Cell::new(None),
-            sees_older_node: Cell::new(false),
             clock_off_ms: Cell::new(0),
             history: history.clone(),
         })
@@ -103,10 +100,6 @@ struct Dialler {
 }
 
 impl Network for Dialler {
-    fn has_version(&self, version: u16) -> bool {
-        version < STREAM_INDEXES_VERSION || !self.machine.sees_older_node.get()
-    }
-
     fn me(&self) -> u64 {
         self.machine.me
     }

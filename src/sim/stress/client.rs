@@ -10,7 +10,6 @@ use crate::databases::spread::TROUBLES;
 use crate::databases::{Nodes, Talk};
 use crate::faults::ages::Calendar;
 use ringkv_base::prng::Prng;
-use ringkv_command::db::TOO_NEW;
 use ringkv_command::table::Flag;
 use ringkv_io::Io;
 use std::collections::VecDeque;
@@ -19,8 +18,6 @@ use std::time::Duration;
 /// Runs the commands in its arguments, each behind its number of words. It declares no keys.
 const SCRIPT: &str = "local all, at = {}, 1
 while ARGV[at] do local last = at + ARGV[at] all[#all + 1] = redis.pcall(unpack(ARGV, at + 1, last)) at = last + 1 end return all";
-/// A node says this while it has not heard of the cluster's version.
-const NOT_JOINED: [&str; 1] = [TOO_NEW];
 const AGAIN: Duration = Duration::from_millis(50);
 /// A read gets its reply within this time, whatever fails meanwhile.
 const READ_MAX: Duration = Duration::from_secs(300);
@@ -135,9 +132,7 @@ impl Client {
         let Connection { talk, sent } = &mut self.connections[connection];
         let open = talk.take()?;
         let mut replies: Vec<Reply> = open.receive(*sent).await?.iter().map(|bytes| Reply::of(bytes)).collect();
-        if let Some(refusal) =
-            replies.iter().find(|reply| self.is_in_cluster && (reply.has_error(&TROUBLES) || reply.has_error(&NOT_JOINED)))
-        {
+        if let Some(refusal) = replies.iter().find(|reply| self.is_in_cluster && reply.has_error(&TROUBLES)) {
             self.last_refusal = Some(refusal.clone());
             return None;
         }

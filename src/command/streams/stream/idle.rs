@@ -6,7 +6,6 @@ use super::{ENTRIES, Group, Id, item_at};
 use crate::db::slices::{mapped, sorted};
 use crate::db::{CommandError, Db, damaged};
 use crate::storage::tree::Tree;
-use ringkv_base::limits::STREAM_INDEXES_VERSION;
 use ringkv_base::time::WallMs;
 
 /// A group gets its index at the first number of pending entries, and loses it below the second.
@@ -21,7 +20,7 @@ pub(super) fn time_key(given_ms: WallMs, id: Id) -> Vec<u8> {
 impl Group {
     /// Up to `most` pending entries that are idle for `idle_ms` and are still among `entries`. The longest idle comes first.
     pub(crate) fn idle(&mut self, db: &mut Db<'_>, entries: &Tree, idle_ms: u64, most: u64) -> Result<Vec<Id>, CommandError> {
-        if self.by_time.is_none() && self.pending.len() >= INDEXED_FROM && db.keys.has_version(STREAM_INDEXES_VERSION) {
+        if self.by_time.is_none() && self.pending.len() >= INDEXED_FROM && db.keys.indexes_pending() {
             let all = self.given_until(db, WallMs::MAX)?;
             let items = mapped(db, all, |(given_ms, id)| (time_key(given_ms, id), Vec::new()))?;
             self.by_time = Some(Tree::build(db, ENTRIES, items)?);

@@ -7,7 +7,7 @@ use super::{ENTRIES, ID_BYTES, Id, item_at, put_tree};
 use crate::db::{CommandError, Db, Done, damaged};
 use crate::storage::tree::Tree;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::{KEY_BYTES_MAX, STREAM_INDEXES_VERSION};
+use ringkv_base::limits::KEY_BYTES_MAX;
 use ringkv_base::time::WallMs;
 
 /// The bounds of XCFGSET, as in Redis.
@@ -96,15 +96,6 @@ pub(crate) struct Producers {
 }
 
 impl Producers {
-    /// # Errors
-    /// Some node could not read a stream that has them.
-    pub(crate) fn check_version(db: &Db<'_>) -> Done {
-        if db.keys.has_version(STREAM_INDEXES_VERSION) {
-            return Ok(());
-        }
-        Err("ERR IDMP needs release 0.1.10 or later on all nodes of the cluster".into())
-    }
-
     pub(super) fn new() -> Producers {
         let tree = || Tree::new(ENTRIES);
         Producers { about: Idempotency::default(), next_serial: 0, by_name: tree(), by_producer: tree(), by_time: tree() }

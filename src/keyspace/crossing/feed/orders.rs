@@ -3,7 +3,7 @@
 use super::{FeedRequest, Summaries, highest};
 use crate::crossing::Crossing;
 use crate::feed::Summary;
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, FEED_VERSION};
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::time::HLC_COUNTER_BITS;
 use ringkv_cluster::groups::GroupId;
 use ringkv_feed::Planted;
@@ -14,15 +14,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(200);
-const NOT_UPGRADED: &str = "ERR the change feed needs release 0.1.13 or later on all nodes";
 
 impl Crossing {
     /// Returns when all hosts have the new state. After an error it may still take effect.
     pub fn feed_order(self: &Rc<Crossing>, order: Order) -> Boxed<'_, Result<Status, String>> {
         Box::pin(async move {
-            if !self.databases.shared.has_version(FEED_VERSION) {
-                return Err(NOT_UPGRADED.to_owned());
-            }
             let turn = self.feed_turn().await;
             let hosts = self.settle_feed().await?;
             let facts = self.facts_for(order, &hosts).await?;

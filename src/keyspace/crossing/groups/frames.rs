@@ -137,7 +137,8 @@ coded_struct!(
 coded_struct!(Subtrees { nodes, listed, unlisted });
 coded_struct!(Head { token, key, collection, version, deadline_ms, bytes });
 coded_struct!(Size { database, keys, expires, ttl_ms });
-coded_struct!(Evicted { freed, has_nodes });
+// The flag is unused.
+coded_as!(Evicted, (u64, bool), |it| (it.freed, false), |(freed, _)| Some(Evicted { freed }));
 coded_struct!(Tally { prefixes, conflicts, ..Tally::default() });
 coded_struct!(Counted { database, prefix, commands, programs });
 coded_as!(Volumes, Vec<u8>, |volumes| volumes.encode(), |bytes| Volumes::decode(&bytes).ok());
@@ -164,7 +165,7 @@ coded_as!(
         .nth(kind.into())
 );
 
-/// A flag at the end of a message is sent only if it is set. Releases before 0.1.14 ignore it.
+/// A flag at the end of a message is sent only if it is set.
 fn put_last_flag(is_set: bool, out: &mut Vec<u8>) {
     out.extend(is_set.then_some(1));
 }
@@ -173,7 +174,7 @@ fn read_last_flag(reader: &mut Reader<'_>) -> Decoded<bool> {
     Ok(!reader.is_empty() && bool::read(reader)?)
 }
 
-/// Hints end their message. Releases before 0.1.12 send none, and ignore them.
+/// Hints end their message.
 impl Coded for Hints {
     fn put(&self, out: &mut Vec<u8>) {
         if !self.extents.is_empty() || !self.element_keys.is_empty() {

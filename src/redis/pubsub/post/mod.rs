@@ -35,7 +35,7 @@ pub(crate) const GATEWAY: u16 = 0;
 /// The leader of a group gives words for clients to the core that it runs on.
 pub(crate) const HOST: usize = usize::MAX;
 
-/// The tickets with which a visitor says whether its node is congested. Releases before 0.1.11 take them for ordinary questions.
+/// The tickets with which a visitor says whether its node is congested.
 const CONGESTED: u64 = u64::MAX - 1;
 const UNCONGESTED: u64 = u64::MAX - 2;
 /// What a word takes in a queue, beside its payload.

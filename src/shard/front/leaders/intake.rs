@@ -8,7 +8,7 @@ use super::translate::Shape;
 use crate::front::shard::Shard;
 use ringkv_acl::NODE;
 use ringkv_base::checksum::hash64;
-use ringkv_base::limits::{DATABASES, GROUP_REPLICAS_VERSION};
+use ringkv_base::limits::DATABASES;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_command::table::{How, Server};
 use ringkv_peers::routing::RoutingTable;
@@ -124,9 +124,6 @@ impl Intake<'_> {
             return Ok(None);
         };
         let watcher = watcher_of(self.shard).filter(|_| commands.takes_call_id()).ok_or(Failure::new(ErrorCode::BadRequest, NO_CALL_ID))?;
-        if !watcher.nodes.has_version(GROUP_REPLICAS_VERSION) {
-            return Err(Failure::new(ErrorCode::Overloaded, "a node runs a release without call ids; fetch the routes again"));
-        }
         let group = group_of(id.partition);
         let exists = group == FIRST || watcher.routing().is_some_and(|it| it.groups.contains(&group) && !it.ended.contains(&group));
         if exists { Ok(Some(id)) } else { Err(Failure::new(ErrorCode::Overloaded, lanes::NO_PARTITION)) }

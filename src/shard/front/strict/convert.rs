@@ -1,6 +1,6 @@
 //! Converts the strict namespaces of an earlier release (`earlier`). Their clients are refused meanwhile. A crash may come at any point.
 //!
-//! 1. Each core asks all nodes what they have of its vnodes. An older program refuses, so nothing begins until all are upgraded.
+//! 1. Each core asks all nodes what they have of its vnodes. Nothing begins until all answer.
 //! 2. The node with the newest log of a vnode applies all of it, as after an election. It writes each key to the namespace's database, with
 //!    its version. Then it marks the vnode, durably, and so never writes its keys again.
 //! 3. When all vnodes are marked, the table of namespaces changes. That ends the pause, and older programs cannot read it.
@@ -109,7 +109,7 @@ async fn ask_holdings(shard: &Shard, node: u64, vnodes: &[u32], deadline: Mono) 
     vnodes.iter().for_each(|vnode| put_varint(&mut question, (*vnode).into()));
     let cluster = shard.cluster.as_ref().expect("a single node asks nobody");
     let answer = cluster.errand(node, vnodes.first().copied().unwrap_or(0), Errand::Partitions { bytes: &question }, deadline).await;
-    answer.map_err(|_| format!("node {node} is down or runs an older program").into())
+    answer.map_err(|_| format!("node {node} is down").into())
 }
 
 /// Answers that question.

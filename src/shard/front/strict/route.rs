@@ -6,7 +6,6 @@ use crate::front::leaders::translate::command_of;
 use crate::front::several;
 use crate::front::shard::Shard;
 use ringkv_base::record::slot_of;
-use ringkv_command::db::TOO_NEW;
 use ringkv_command::table::{How, Server};
 use ringkv_keyspace::crossing::commands::LEAVES_NAMESPACE;
 use ringkv_quorum::merging::failure::Failure;
@@ -64,7 +63,6 @@ fn offered(shard: &Shard, words: OwnedArgs) -> Result<CallCommands, String> {
     let is_single = commands.single().is_some();
     for (row, args) in commands.iter() {
         let why = match row.how {
-            _ if shard.redis.is_too_new(row) => TOO_NEW.to_owned(),
             How::Own(Dbsize | Echo | Flushdb | Keys | NativeScan | Ping | Randomkey | Scan) => continue,
             How::Own(_) => format!("ERR a strict namespace has no {}", row.name.to_ascii_uppercase()),
             _ if row.has_words && !is_single => format!("ERR unknown subcommand of '{}'", row.name),
