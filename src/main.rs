@@ -219,7 +219,7 @@ fn backup(file: &Path, wanted: (Extras, Option<&str>), target: &config::Whole) -
     };
     tell(saved.and_then(|saved| {
         if saved.is_scanned {
-            complain("this backup is not of one moment: that needs a user who may read all keys, and release 0.1.5 on all nodes");
+            complain("this backup is not of one moment: that needs a user who may read all keys");
         }
         let said = format!("saved {} keys of {}, {} bytes{}", saved.keys, places(&saved), saved.bytes, beside_keys(&saved));
         if missed == 0 { Ok(said) } else { Err(format!("{said}; the backup is incomplete, and lacks the {missed} things named above")) }

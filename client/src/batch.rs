@@ -88,16 +88,6 @@ pub(crate) fn first_result(results: Vec<Data>) -> Result<Data, ClientError> {
     }
 }
 
-/// An older node takes a transaction for a malformed MULTI.
-pub(crate) fn explain_refusal(error: ClientError) -> ClientError {
-    match error {
-        ClientError::Failed { message, .. } if message.starts_with("ERR wrong number of arguments for 'multi'") => {
-            ClientError::Failed { code: ErrorCode::UnknownKind, message: "transactions need nodes of release 0.1.12 or later".to_owned() }
-        }
-        other => other,
-    }
-}
-
 pub(crate) fn owned_words(command: &str, arguments: &[&dyn Argument]) -> Vec<Vec<u8>> {
     data::words(command, arguments).into_iter().map(Cow::into_owned).collect()
 }

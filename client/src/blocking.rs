@@ -89,7 +89,7 @@ impl Client {
     /// Connects to the first address that answers, and learns the cluster from it. Each address gets `retries` further tries.
     ///
     /// # Errors
-    /// `Failed` if the server refuses the credential or lacks the namespace, and `Disconnected` if no server answers.
+    /// `Failed` if the server refuses the credential, lacks the namespace or is older than 0.1.15. `Disconnected` if no server answers.
     pub fn connect(config: ClientConfig) -> Result<Client, ClientError> {
         Client::connect_with(config, Routing::default())
     }
@@ -263,7 +263,7 @@ impl Client {
 
     /// All namespaces.
     pub fn namespaces(&mut self) -> Result<Vec<NamespaceInfo>, ClientError> {
-        request::namespaces(self.call(request::namespace_list(self.server()))?)
+        request::namespaces(self.call(Command::NamespaceTerms)?)
     }
 
     /// A zero TTL is none.
@@ -283,17 +283,14 @@ impl Client {
         request::namespace(self.call(command)?)
     }
 
-    /// As `namespace_create`, with more said. A node that knows no compression answers `UnknownKind`; one that knows no
-    /// levels of a namespace, or no other number of replicas than 3, does the rest, and this says so with the same code.
+    /// As `namespace_create`, with compression, levels and the number of replicas.
     pub fn namespace_create_with(&mut self, name: &str, options: NamespaceOptions) -> Result<NamespaceInfo, ClientError> {
-        request::namespace_with(self.call(Command::NamespaceMake(options.spec(name)))?, options.levels, options.replicas)
+        request::namespace(self.call(Command::NamespaceMake(options.spec(name)))?)
     }
 
-    /// As `namespace_alter`, with more said. A node that knows no compression answers `UnknownKind`; one that knows no
-    /// levels of a namespace does the rest, and this says so with the same code. What is on disk takes on another
-    /// compression little by little, as merges rewrite it.
+    /// As `namespace_alter`, with compression and levels. Stored tables take on another compression as compactions rewrite them.
     pub fn namespace_alter_with(&mut self, name: &str, changes: NamespaceChanges) -> Result<NamespaceInfo, ClientError> {
-        request::namespace_with(self.call(Command::NamespaceChange(changes.change(name)))?, changes.levels, None)
+        request::namespace(self.call(Command::NamespaceChange(changes.change(name)))?)
     }
 
     /// A snapshot on the node under this name; lines of `key:value` about it.

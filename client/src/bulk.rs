@@ -21,7 +21,7 @@ type Wave = Vec<Vec<usize>>;
 /// large load does not flood the nodes.
 fn cut_puts(router: &Router, options: &Options, items: &[PutItem<'_>]) -> (Vec<Wave>, Vec<usize>) {
     let mut sent_as = Vec::from_iter(0..items.len());
-    // Nodes before release 0.1.15 may keep any of a key's values.
+    // The requests of a wave have no order, so only the last put of a key is sent.
     if router.keeps_newest(options) {
         let mut last = Map::with_hasher(Seeded(crate::blocking::driver::random_seed() as u64));
         sent_as.iter_mut().rev().for_each(|at| *at = *last.entry(items[*at].key).or_insert(*at));

@@ -1,7 +1,7 @@
 //! The commands of a database, with their types. The blocking and the async client have the same ones.
 
 use crate::answer::{ClientError, TimeToLive};
-use crate::batch::{Batch, explain_refusal};
+use crate::batch::Batch;
 use crate::convert::FromData;
 use crate::data::{Argument, Data, Field, keyed, words};
 use crate::request::ms;
@@ -31,7 +31,7 @@ macro_rules! methods {
             /// # Errors
             /// `Failed` if a command is malformed or not allowed; then none has run. After `Unknown`, all have run or none.
             pub $($async)? fn transaction(self: $this, batch: &Batch) -> Result<Vec<Data>, ClientError> {
-                if batch.is_empty() { Ok(Vec::new()) } else { self.ask(&batch.transaction())$($wait)*.map_err(explain_refusal) }
+                if batch.is_empty() { Ok(Vec::new()) } else { self.ask(&batch.transaction())$($wait)* }
             }
 
             // Strings.

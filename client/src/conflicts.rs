@@ -6,11 +6,11 @@ use super::convert::FromData;
 use super::data::{self, Data, Field};
 use super::request::{NEVER, NamespaceOptions, ms};
 use ringkv_wire::call::TTL_COVERS_ALL;
-use ringkv_wire::command::{Command, Compression, ErrorCode, FEATURE_POLICIES, FEATURE_TTL_COVERS_ALL, LevelsAsked};
+use ringkv_wire::command::{Command, Compression, ErrorCode, LevelsAsked};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What the catalog of an older node answers to a later word.
+/// What the catalog of release 0.1.15 answers to a later word.
 const UNKNOWN_WORDS: &str = "the catalog does not know these words";
 
 /// What a read of a key has seen. It is text, so it can go into a form or a header. The default has seen nothing.
@@ -123,7 +123,7 @@ macro_rules! methods {
                 self: $this, policy: &PolicyInfo, options: NamespaceOptions, ttl_covers_all: bool,
             ) -> Result<(), ClientError> {
                 let mut words = create(policy, options).to_vec();
-                if ttl_covers_all && self.server().features & FEATURE_TTL_COVERS_ALL != 0 {
+                if ttl_covers_all {
                     words.push(TTL_COVERS_ALL.to_owned());
                 }
                 self.command(catalog(&words))$($wait)*?.to()
@@ -150,14 +150,7 @@ macro_rules! methods {
 
             /// The strict namespaces whose default time to live covers all types. In those of earlier releases it covers only puts.
             pub $($async)? fn ttl_covers_all(self: $this) -> Result<Vec<String>, ClientError> {
-                if self.server().features & FEATURE_TTL_COVERS_ALL == 0 {
-                    return Ok(Vec::new());
-                }
-                match self.command(catalog(&[TTL_COVERS_ALL]))$($wait)* {
-                    // An older node has answered, so the cluster has no such namespace.
-                    Err(ClientError::Failed { code: ErrorCode::BadRequest, .. }) => Ok(Vec::new()),
-                    answer => answer?.to(),
-                }
+                self.command(catalog(&[TTL_COVERS_ALL]))$($wait)*?.to()
             }
 
             /// Makes a strict namespace: each key has one leader, so conditions and all commands of `data` work in a cluster.
@@ -185,11 +178,8 @@ macro_rules! methods {
 
             /// The namespaces that have a limit of size, each with its bytes.
             pub $($async)? fn max_sizes(self: $this) -> Result<BTreeMap<String, u64>, ClientError> {
-                if self.server().features & FEATURE_POLICIES == 0 {
-                    return Ok(BTreeMap::new());
-                }
                 match self.command(catalog(&["max-sizes"]))$($wait)* {
-                    // An older node has answered, so the cluster has no limits. It takes unknown words for those of an administrator.
+                    // A node of 0.1.15 has answered, so the cluster has no limits. It takes unknown words for those of an administrator.
                     Err(error) if error.why() == Cause::Unauthorized => Ok(BTreeMap::new()),
                     Err(ClientError::Failed { code: ErrorCode::BadRequest, .. }) => Ok(BTreeMap::new()),
                     answer => answer?.to(),
@@ -203,9 +193,6 @@ macro_rules! methods {
 
             /// The namespaces that have a conflict policy.
             pub $($async)? fn policies(self: $this) -> Result<Vec<PolicyInfo>, ClientError> {
-                if self.server().features & FEATURE_POLICIES == 0 {
-                    return Ok(Vec::new());
-                }
                 self.command(catalog(&["policies"]))$($wait)*?.to()
             }
 

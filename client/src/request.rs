@@ -177,15 +177,6 @@ impl NamespaceChanges {
     }
 }
 
-/// What asks for all namespaces, with as much as the server tells of each.
-pub(super) fn namespace_list(server: &ServerInfo) -> Command<'static> {
-    match server.features {
-        features if features & FEATURE_NAMESPACE_LEVELS != 0 => Command::NamespaceTerms,
-        features if features & FEATURE_NAMESPACE_DETAILS != 0 => Command::NamespaceDetails,
-        _ => Command::NamespaceList,
-    }
-}
-
 pub(super) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -291,46 +282,6 @@ pub(super) fn namespaces(answer: Answer) -> Result<Vec<NamespaceInfo>, ClientErr
     expect(answer, |answer| if let Answer::Namespaces(rows) = answer { Some(rows) } else { None })
 }
 
-/// The namespace that was made or changed, with these levels and this number of replicas among what was said.
-pub(super) fn namespace_with(answer: Answer, levels: LevelsAsked, replicas: Option<u8>) -> Result<NamespaceInfo, ClientError> {
-    let row = namespace(answer)?;
-    let missed = match () {
-        () if replicas.is_some_and(|replicas| replicas != row.replicas) => "its number of replicas: the node knows one alone",
-        () if levels.or(row.levels) != row.levels => "its levels: the node knows none of a namespace",
-        () => return Ok(row),
-    };
-    let message = format!("'{}' is as it was asked for, but for {missed}", row.name);
-    Err(ClientError::Failed { code: ErrorCode::UnknownKind, message })
-}
-
 pub(super) fn namespace(answer: Answer) -> Result<NamespaceInfo, ClientError> {
     namespaces(answer)?.pop().ok_or(UNEXPECTED)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_a_node_does_not_know_of_a_namespace_is_told() {
-        let row = |levels| {
-            let (durability, compression) = (Durability::Sync, Compression::None);
-            Answer::Namespaces(vec![NamespaceInfo {
-                id: 2,
-                name: "fast".into(),
-                default_ttl: Duration::ZERO,
-                durability,
-                compression,
-                levels,
-                replicas: 3,
-            }])
-        };
-        let (none, reads) = (LevelsAsked::default(), LevelsAsked { read: Some(Level::One), write: None });
-        assert!(namespace_with(row(none), none, None).is_ok() && namespace_with(row(reads), none, Some(3)).is_ok());
-        assert!(namespace_with(row(LevelsAsked::both(Level::One)), reads, None).is_ok(), "what was not named stays what it was");
-        for (has, replicas) in [(none, None), (LevelsAsked::both(Level::All), None), (reads, Some(5))] {
-            let told = namespace_with(row(has), reads, replicas);
-            assert!(matches!(told, Err(ClientError::Failed { code: ErrorCode::UnknownKind, .. })), "{told:?}");
-        }
-    }
 }

@@ -3,7 +3,7 @@
 use clap::Parser;
 use loadgen::options::Options;
 use ringkv::base::record::Version;
-use ringkv::wire::command::{HelloOk, Limits, List, Reply, Value};
+use ringkv::wire::command::{FEATURE_TTL_COVERS_ALL, HelloOk, Limits, List, Reply, Value};
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::encode_reply;
 use std::io::{Read, Write};
@@ -31,7 +31,7 @@ fn serve(mut stream: TcpStream) {
         node_id: 1,
         cluster_id: [0; 16],
         epoch: 1,
-        features: 0,
+        features: FEATURE_TTL_COVERS_ALL,
         limits,
         nodes,
         owners,

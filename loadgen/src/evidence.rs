@@ -41,7 +41,7 @@ pub struct Absence {
     pub until_s: Option<f64>,
 }
 
-/// Nodes before release 0.1.15 tell only their cores.
+/// The fields are empty or 0 where the node has not told them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Equipment {
     pub release: String,
@@ -102,20 +102,20 @@ impl Testimony {
         let (hits, misses) = (self.rise(|it| it.memory_hits), self.rise(|it| it.memory_misses));
         let backlog = |sample: Option<&Sample>| sample.map_or(0.0, |it| it.backlog);
         let shown = |is_known: bool, text: String| if is_known { text } else { "unknown".to_owned() };
-        let (is_new, is_counted) = (!release.is_empty(), self.samples.len() > 1);
+        let (is_told, is_counted) = (!release.is_empty(), self.samples.len() > 1);
         let [read, written] = [self.rate(|it| it.background_read_bytes), self.rate(|it| it.background_written_bytes)].map(|it| it / 1e6);
         [
             self.address.clone(),
-            shown(is_new, release.clone()),
+            shown(is_told, release.clone()),
             shown(*cores > 0.0, cores.to_string()),
-            shown(is_new, size(*memory_bytes)),
-            shown(is_new, if io == "uring" { "io_uring".to_owned() } else { io.clone() }),
-            shown(is_new, format!("{disk}, {}", size(*disk_bytes))),
+            shown(is_told, size(*memory_bytes)),
+            shown(is_told, if io == "uring" { "io_uring".to_owned() } else { io.clone() }),
+            shown(is_told, format!("{disk}, {}", size(*disk_bytes))),
             shown(is_counted, format!("{}/s", short(self.rate(|it| it.requests)))),
             shown(is_counted, format!("{:.0} %", self.busy() * 100.0)),
             shown(hits + misses > 0.0, format!("{:.0} %", hits * 100.0 / (hits + misses))),
             shown(is_counted, format!("{read:.1} + {written:.1} MB/s")),
-            shown(is_counted && is_new, format!("{:.1} to {:.1}", backlog(self.samples.first()), backlog(self.samples.last()))),
+            shown(is_counted && is_told, format!("{:.1} to {:.1}", backlog(self.samples.first()), backlog(self.samples.last()))),
         ]
     }
 }

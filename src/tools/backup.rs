@@ -252,19 +252,6 @@ fn connect(config: &ClientConfig, namespace: &str) -> Result<Client, String> {
     Client::connect(ClientConfig { namespace: namespace.to_owned(), levels, ..config.clone() }).map_err(say)
 }
 
-/// A client of each node that answers, over one connection, so that it alone is asked.
-fn nodes<'a>(config: &'a ClientConfig, client: &Client, namespace: &'a str) -> impl Iterator<Item = Client> + use<'a> {
-    let configs: Vec<ClientConfig> = match &client.server().nodes[..] {
-        // The user's address has reached this node. Its own idea of it may be wrong behind NAT.
-        [_] => vec![config.clone()],
-        nodes => nodes.iter().map(|node| config.clone().with_address(&format!("{}:{}", node.host, node.port))).collect(),
-    };
-    configs.into_iter().filter_map(move |config| {
-        let alone = ClientConfig { single_connection: true, follow_ring: false, retries: 0, ..config };
-        connect(&alone, namespace).ok()
-    })
-}
-
 /// Adds the addresses of all nodes, so that later connections do not depend on the one that the user has named.
 pub(crate) fn with_all_nodes(config: &ClientConfig, client: &Client) -> ClientConfig {
     let (mut all, nodes) = (config.clone(), &client.server().nodes);

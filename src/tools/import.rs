@@ -184,9 +184,6 @@ fn check_node(node: &mut Link, key: &[u8]) -> Result<(), String> {
     let info = if let Reply::Bulk(text) = node.one(&[b"INFO", b"server"])? { text } else { Vec::new() };
     let is_known = find(&info, b"ringkv_version:");
     match node.one(&[b"EXISTS", key])? {
-        Reply::Error(why) if find(&why, b"one of a cluster") => {
-            Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"))
-        }
         Reply::Error(why) => Err(node.refused(&why)),
         _ if is_known => Ok(()),
         _ => Err(format!("{address} is not a ringkv node; --host and --port name the Redis port of one")),

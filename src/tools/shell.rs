@@ -270,10 +270,7 @@ fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure>
         }
         &Namespaces::Alter { ref name, ttl, durability, compression, levels } => {
             let default_ttl = ttl.map(Option::unwrap_or_default);
-            let changed = match (compression, levels) {
-                (None, LevelsAsked { read: None, write: None }) => client.namespace_alter(name, default_ttl, durability),
-                _ => client.namespace_alter_with(name, NamespaceChanges { default_ttl, durability, compression, levels }),
-            };
+            let changed = client.namespace_alter_with(name, NamespaceChanges { default_ttl, durability, compression, levels });
             changed.and_then(|row| Ok(vec![whole(row, &client.namespaces()?, compression, levels)]))
         }
     };

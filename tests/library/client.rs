@@ -40,8 +40,6 @@ fn every_method_gets_a_typed_result_and_keys_go_to_their_core() {
     assert_eq!(client.namespaces().unwrap().len(), 2);
     let refused = client.snapshot("s").unwrap_err();
     assert!(matches!(refused, ClientError::Failed { code: ErrorCode::Failed, .. }), "{refused}");
-    let unknown = client.database(3).get(b"k").unwrap_err();
-    assert!(matches!(unknown, ClientError::Failed { code: ErrorCode::UnknownKind, .. }), "an older node: {unknown}");
     let state = shared.lock().unwrap();
     assert_eq!((state.misrouted, state.connections), (0, u32::from(CORES)));
 }
@@ -240,7 +238,9 @@ fn a_pipeline_without_a_server_ends_in_time_as_a_whole() {
         encode_reply(&mut out, id, &hello_ok(0, CORES));
         stream.write_all(&out).unwrap();
     });
-    let mut client = Client::connect(ClientConfig { request_timeout: Duration::from_millis(400), ..config(&address) }).unwrap();
+    // This server answers no request for routes.
+    let config = ClientConfig { request_timeout: Duration::from_millis(400), follow_ring: false, ..config(&address) };
+    let mut client = Client::connect(config).unwrap();
     server.join().unwrap();
     // A timeout for each of so many requests would take minutes.
     ends(move || {

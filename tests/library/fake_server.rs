@@ -233,15 +233,10 @@ fn execute_more(state: &mut State, command: &Command<'_>, id: u64, out: &mut Vec
                 found.iter().map(|(key, version)| ScanEntry { key, version: *version, remaining_ms: None, value: None }).collect();
             encode_reply(out, id, &Reply::Page(Page { cursor: b"", entries: entries.into() }));
         }
-        Command::NamespaceList => {
+        Command::NamespaceList | Command::NamespaceTerms => {
             let (durability, compression, levels) = (Durability::Sync, Compression::None, LevelsAsked::default());
             let row = |id, name| Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas: 3 };
             encode_reply(out, id, &Reply::Namespaces(vec![row(1, "default"), row(2, "other")].into()));
-        }
-        // As a node says it that is older than this kind.
-        Command::Call(_) => {
-            let error = ErrorReply::new(ErrorCode::UnknownKind, "this node knows no such kind of request");
-            encode_reply(out, id, &Reply::Error(error));
         }
         other => {
             let message = format!("{} is not for this server", other.row().name);
@@ -280,7 +275,7 @@ pub fn hello_ok(core: u16, cores: u16) -> Reply<'static> {
         node_id: 1,
         cluster_id: [1; 16],
         epoch: 1,
-        features: 0,
+        features: FEATURE_TTL_COVERS_ALL,
         limits,
         nodes: List::Owned(vec![Node { id: 1, host: "127.0.0.1", port: 1, cores }]),
         owners: List::Owned(Vec::new()),

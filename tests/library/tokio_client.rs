@@ -315,7 +315,8 @@ fn a_core_that_is_gone_is_no_reason_to_give_up() {
 fn what_is_in_flight_is_bounded_and_deadlines_hold_where_nobody_answers() {
     run(async {
         let (address, server) = deaf();
-        let config = ClientConfig { retries: 0, ..config(&address) };
+        // This server answers no request for routes.
+        let config = ClientConfig { retries: 0, follow_ring: false, ..config(&address) };
         let client = Client::connect(config).await.unwrap();
         let _stream = server.join().unwrap();
         let short = client.with_timeout(Duration::from_millis(200));

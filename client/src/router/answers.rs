@@ -1,13 +1,13 @@
 //! What follows from an answer or a failed try: a result, another try, or new routes.
 
 use super::links::{Flight, Purpose};
-use super::operation::{Cost, Guard, Owner, Wait};
+use super::operation::{Guard, Owner, Wait};
 use super::topology::{Seat, Target};
 use super::{LinkId, Options, Pop, Router, Ticket};
 use crate::answer::{Answer, ClientError, OwnedValue, ServerInfo};
 use crate::core::{NEWS, error_of, stranger};
 use crate::request::{Outcome, UNEXPECTED, gone};
-use ringkv_wire::command::{Command, ErrorCode, FEATURE_SCAN_LEVELS, Reply};
+use ringkv_wire::command::{Command, ErrorCode, Reply};
 use ringkv_wire::commands::Commands;
 use ringkv_wire::frame::{FLAG_FORWARDED, Frame};
 use ringkv_wire::native::decode_reply;
@@ -209,9 +209,6 @@ impl Router {
 
     pub(super) fn try_failed(&mut self, ticket: Ticket, node: u64, error: ClientError) {
         let (now, is_cluster, retries_max) = (self.now, self.topology.is_cluster, self.config.retries);
-        if self.try_next_scanner(ticket, &error) {
-            return;
-        }
         let is_removed = error.why() == crate::Cause::NoSuchNamespace && self.forget_number(ticket);
         let operation = self.operations.get_mut(&ticket).expect("the operation is open");
         event!(debug, parent: &operation.span, node, error = error.kind(), "try failed");
@@ -260,20 +257,6 @@ impl Router {
         self.reschedule(ticket, wait);
     }
 
-    /// A node before release 0.1.10 scans only its own vnodes, and does not name the other replicas. So each node is asked once.
-    fn try_next_scanner(&mut self, ticket: Ticket, error: &ClientError) -> bool {
-        let operation = &self.operations[&ticket];
-        let is_old = self.topology.is_cluster && self.server().is_some_and(|server| server.features & FEATURE_SCAN_LEVELS == 0);
-        if !is_old || operation.cost != Cost::Scan || !matches!(error, ClientError::Failed { .. }) {
-            return false;
-        }
-        let last = if let Target::Only(node) = operation.target { Some(node) } else { None };
-        let Some(next) = self.topology.nodes.keys().copied().filter(|node| Some(*node) > last).min() else { return false };
-        self.operation(ticket).target = Target::Only(next);
-        self.reschedule(ticket, Wait::Turn);
-        true
-    }
-
     /// Ends an operation that gets no further try.
     pub(super) fn give_up(&mut self, ticket: Ticket) {
         let operation = &self.operations[&ticket];
@@ -316,7 +299,7 @@ impl Router {
     pub(super) fn refresh_if_due(&mut self) {
         let refresh = &mut self.topology.refresh;
         let period = if refresh.wanted_from.is_some() { REFRESH_MIN } else { REFRESH_MAX };
-        if !self.topology.offers_routes || refresh.open > 0 || refresh.asked_at.is_some_and(|at| self.now < at.plus(period)) {
+        if !self.topology.follows_ring || refresh.open > 0 || refresh.asked_at.is_some_and(|at| self.now < at.plus(period)) {
             return;
         }
         refresh.asked_at = Some(self.now);

@@ -34,7 +34,7 @@ impl Router {
     /// A send costs more than all the rest of a small read. So a read that any replica can coordinate joins a send that is due anyway.
     fn choose_first(&mut self, ticket: Ticket) -> Option<LinkId> {
         let (topology, has_others) = (&self.topology, self.topology.is_cluster && self.operations.len() > 1);
-        let is_fresh = |it: &Operation| it.failed_nodes.is_empty() && it.flights.is_empty() && !it.is_in_doubt && !it.needs_new_node();
+        let is_fresh = |it: &Operation| it.failed_nodes.is_empty() && it.flights.is_empty() && !it.is_in_doubt && !it.suits_any_core();
         let operation = self.operations.get_mut(&ticket).filter(|operation| is_fresh(operation))?;
         let healthy = |seat: Seat| {
             let node = topology.nodes.get(&seat.node).filter(|node| !node.health.is_down && !node.is_suspect(self.now))?;
@@ -80,7 +80,7 @@ impl Router {
     fn choose_core(&mut self, ticket: Ticket) -> Option<LinkId> {
         let operation = &self.operations[&ticket];
         let seats = self.topology.seats(operation.target);
-        if operation.needs_new_node() {
+        if operation.suits_any_core() {
             return self.stand_in(ticket, &seats).or_else(|| {
                 self.dial_seed();
                 None
@@ -119,7 +119,7 @@ impl Router {
 
     fn choose_in_cluster(&mut self, ticket: Ticket) -> Option<LinkId> {
         let operation = &self.operations[&ticket];
-        let (target, started_at, needs_new_node) = (operation.target, operation.started_at, operation.needs_new_node());
+        let (target, started_at) = (operation.target, operation.started_at);
         let (seats, is_pinned) = (self.ranked_seats(target), matches!(target, Target::Only(_)));
         for seat in seats.iter().copied() {
             if self.topology.is_down(seat.node) && !is_pinned {
@@ -130,7 +130,6 @@ impl Router {
                 continue;
             }
             match self.ready_link(seat, matches!(target, Target::Only(_) | Target::Any(_))) {
-                Some(link) if needs_new_node && !self.links[&link].is_new_node => continue,
                 Some(link) => return Some(link),
                 None => self.dial(seat),
             }
@@ -155,8 +154,7 @@ impl Router {
 
     /// The best of all open connections.
     fn stand_in(&self, ticket: Ticket, seats: &[Seat]) -> Option<LinkId> {
-        let needs_new_node = self.operations[&ticket].needs_new_node();
-        let usable = self.links.iter().filter(|(_, link)| link.dial.is_none() && !link.is_retired && (link.is_new_node || !needs_new_node));
+        let usable = self.links.iter().filter(|(_, link)| link.dial.is_none() && !link.is_retired);
         let best = usable.min_by_key(|(id, link)| {
             let node = link.seat.node;
             let rank = seats.iter().position(|seat| seat.node == node).unwrap_or(usize::MAX);
@@ -226,11 +224,7 @@ impl Router {
         if now >= operation.give_up_at {
             return self.give_up(ticket);
         }
-        if !link.is_new_node && operation.stamp.take().is_some() {
-            operation.flights.clear();
-        }
-        if let (Guard::CallId(call_id @ None), Target::Leader(partition), true) = (&mut operation.guard, operation.target, link.is_new_node)
-        {
+        if let (Guard::CallId(call_id @ None), Target::Leader(partition)) = (&mut operation.guard, operation.target) {
             *call_id = self.call_ids.draw(partition, now);
         }
         operation.wait = Wait::Answer;

@@ -13,7 +13,7 @@ use crate::options::Expected;
 use crate::request::{self, Outcome, gone};
 use ringkv_base::map::Map;
 use ringkv_base::record::{NAMESPACE_DEFAULT, NamespaceId};
-use ringkv_wire::command::Command;
+use ringkv_wire::command::{Command, ErrorCode, FEATURE_TTL_COVERS_ALL};
 
 /// Stands for a name in `Names`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,15 @@ pub(super) fn numbers_of(rows: &[NamespaceInfo]) -> Numbers {
 fn shown(cluster_id: [u8; 16]) -> String {
     let id = u128::from_be_bytes(cluster_id);
     if id >> 64 == 0 { format!("cluster {id:016x}") } else { format!("restore {} of cluster {:016x}", id >> 64, id as u64) }
+}
+
+/// Refuses the hello of a node that is too old. Release 0.1.15 is the first to send this feature bit.
+pub(super) fn check_release(address: &str, told: &ServerInfo) -> Result<(), ClientError> {
+    if told.features & FEATURE_TTL_COVERS_ALL != 0 {
+        return Ok(());
+    }
+    let message = format!("the node at {address} runs a release before 0.1.15; upgrade the nodes first");
+    Err(ClientError::Failed { code: ErrorCode::UnsupportedVersion, message })
 }
 
 impl Router {

@@ -3,7 +3,7 @@
 //! A connection opens when a request first needs it, and several open side by side. The configured addresses are the *seeds*. They are
 //! dialed at the start, and whenever no node is reachable. A slow seed does not hold up the next one (RFC 8305, section 5).
 
-use super::identity::{Numbers, numbers_of};
+use super::identity::{Numbers, check_release, numbers_of};
 use super::operation::Wait;
 use super::topology::Seat;
 use super::{Action, LinkId, Router, Ticket, after};
@@ -14,7 +14,7 @@ use crate::secure::bare;
 use ringkv_base::limits::FRAME_BYTES_MAX;
 use ringkv_base::map::Map;
 use ringkv_base::time::Mono;
-use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, FEATURE_ROUTES, LevelsAsked, Request};
+use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, LevelsAsked, Request};
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::native::encode_request;
 use std::collections::VecDeque;
@@ -120,8 +120,6 @@ pub(super) struct Link {
     pub answered_end: u64,
     /// When the requests so far have arrived on a slow network.
     pub uploaded_at: Mono,
-    /// The node knows routes, stamps and call ids.
-    pub is_new_node: bool,
     /// Its seat is gone. It closes after its last answer.
     pub is_retired: bool,
 }
@@ -183,7 +181,6 @@ impl Router {
             has_successor: false,
             answered_end: 0,
             uploaded_at: now,
-            is_new_node: false,
             is_retired: false,
         };
         let hello = self.config.hello(core, self.routing.rack.is_some() || !self.names.is_empty());
@@ -330,7 +327,8 @@ impl Router {
     /// Takes the answer to a hello.
     pub(super) fn greeted(&mut self, id: LinkId, outcome: Outcome) {
         let address = self.links[&id].dial.as_ref().map_or("", |dial| &dial.address);
-        let server = match outcome.and_then(ServerInfo::of_hello).and_then(|told| self.check_cluster(address, &told).map(|()| told)) {
+        let check = |told| self.check_cluster(address, &told).and(check_release(address, &told)).map(|()| told);
+        let server = match outcome.and_then(ServerInfo::of_hello).and_then(check) {
             Ok(server) => server,
             Err(error) => return self.close(id, error),
         };
@@ -339,7 +337,7 @@ impl Router {
         if self.topology.is_cluster && seed.is_none() && (server.node_id != wanted.node || !is_same_cluster) {
             return self.close(id, gone(format!("node {} is where node {} should be", server.node_id, wanted.node)));
         }
-        let (node, core, is_new_node) = (server.node_id, server.core, server.features & FEATURE_ROUTES != 0);
+        let (node, core) = (server.node_id, server.core);
         self.link(id).numbers = numbers_of(&server.namespaces);
         if !is_same_cluster {
             self.topology.nodes.values_mut().flat_map(|node| &mut node.links).for_each(|slot| _ = slot.take_if(|link| *link != id));
@@ -349,7 +347,6 @@ impl Router {
             self.topology.allow_earlier_epoch(&server);
         }
         self.topology.take_hello(server);
-        self.topology.offers_routes |= is_new_node && self.topology.follows_ring;
         let mut seat = wanted;
         if let Some(seed) = seed {
             seat.node = if self.topology.is_cluster { node } else { self.topology.home };
@@ -357,7 +354,7 @@ impl Router {
             self.adopt_seed(id, seed, seat);
         }
         let link = self.link(id);
-        (link.dial, link.seat, link.is_new_node) = (None, seat, is_new_node);
+        (link.dial, link.seat) = (None, seat);
         if let Role::Successor(old) = link.role {
             self.succeed(old, id);
         }
@@ -383,7 +380,7 @@ impl Router {
         }
     }
 
-    /// Follows a hello. The client is connected once it has the routes that the node offers.
+    /// Follows a hello. The client is connected once its request for routes has ended.
     pub(super) fn topology_changed(&mut self) {
         self.retire_links();
         self.refresh_if_due();

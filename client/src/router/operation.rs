@@ -125,7 +125,6 @@ pub(super) enum Cost {
     /// A small read.
     Quick,
     Slow,
-    Scan,
     /// It waits for data, as BLPOP does.
     Blocking,
 }
@@ -174,8 +173,8 @@ impl Operation {
         !self.writes() || matches!(self.guard, Guard::Version(Some(_)) | Guard::CallId(Some(_)))
     }
 
-    /// Whether a node before release 0.1.12 could not read it.
-    pub(super) fn needs_new_node(&self) -> bool {
+    /// Whether it takes any open connection of a lone node. The router's own requests and repeated calls do.
+    pub(super) fn suits_any_core(&self) -> bool {
         matches!(self.owner, Owner::Routes | Owner::Commands) || matches!(self.guard, Guard::CallId(Some(_)))
     }
 
@@ -343,7 +342,7 @@ impl<'a> Facts<'a> {
                 let is_one_slot = multi.items.windows(2).all(|pair| slot_of(pair[0].key) == slot_of(pair[1].key));
                 (multi.items.first().map(|item| item.key), Cost::Slow, is_one_slot)
             }
-            Command::Scan(_) => (None, Cost::Scan, false),
+            Command::Scan(_) => (None, Cost::Slow, false),
             other => (other.key(), Cost::Slow, words_of(other).is_none()),
         };
         let only_reads = !command.may_write();

@@ -34,8 +34,8 @@ fn get_many(cluster: &mut Cluster, count: u32) -> Vec<Duration> {
 }
 
 /// A cluster with all connections open.
-fn warm(is_new: bool) -> Cluster {
-    let mut cluster = Cluster::new(is_new, Routing::default()).connected();
+fn warm() -> Cluster {
+    let mut cluster = Cluster::new(Routing::default()).connected();
     get_many(&mut cluster, 300);
     cluster.log.clear();
     cluster
@@ -56,18 +56,16 @@ fn pipeline(cluster: &mut Cluster, lines: &[&str]) -> Vec<Outcome> {
 
 #[test]
 fn the_first_requests_already_reach_their_node_and_core() {
-    for is_new in [false, true] {
-        let counters = warm(is_new).router.counters();
-        assert_eq!((counters.hops, counters.hedges, counters.retries), (0, 0, 0));
-        assert_eq!(counters.connects, NODES as u64 * u64::from(CORES));
-    }
+    let counters = warm().router.counters();
+    assert_eq!((counters.hops, counters.hedges, counters.retries), (0, 0, 0));
+    assert_eq!(counters.connects, NODES as u64 * u64::from(CORES));
 }
 
 #[test]
 fn a_failed_node_delays_few_reads_and_serves_again_when_it_is_back() {
-    for (is_new, is_warm, state) in (0..8).map(|bits| (bits & 1 > 0, bits & 2 > 0, [State::Frozen, State::Dead][bits >> 2])) {
+    for (is_warm, state) in [(false, State::Frozen), (true, State::Frozen), (false, State::Dead), (true, State::Dead)] {
         for node in 0..NODES {
-            let mut cluster = Cluster::new(is_new, Routing::default()).connected();
+            let mut cluster = Cluster::new(Routing::default()).connected();
             get_many(&mut cluster, if is_warm { 100 } else { 0 });
             cluster.states[node] = state;
             let times = get_many(&mut cluster, 100);
@@ -84,11 +82,11 @@ fn a_failed_node_delays_few_reads_and_serves_again_when_it_is_back() {
 
 #[test]
 fn a_frozen_seed_does_not_hold_up_the_next_and_dead_seeds_end_the_connect() {
-    let mut cluster = Cluster::new(true, Routing::default());
+    let mut cluster = Cluster::new(Routing::default());
     cluster.states[0] = State::Frozen;
     assert!(cluster.connected().now.0 < 110_000_000);
     for states in [[State::Dead; 2], [State::Frozen; 2], [State::Dead, State::Frozen]] {
-        let mut cluster = Cluster::new(true, Routing::default());
+        let mut cluster = Cluster::new(Routing::default());
         cluster.states[..2].copy_from_slice(&states);
         assert!(matches!(cluster.until(|router| router.status()), Err(ClientError::Disconnected(_))));
         assert_eq!(cluster.dials, 6);
@@ -98,7 +96,7 @@ fn a_frozen_seed_does_not_hold_up_the_next_and_dead_seeds_end_the_connect() {
 #[test]
 fn a_cluster_that_is_gone_is_dialed_seldom_and_found_again_through_any_node() {
     for state in [State::Dead, State::Frozen] {
-        let mut cluster = warm(true);
+        let mut cluster = warm();
         cluster.states = [state; NODES];
         assert!(cluster.ask(GET).0.is_err_and(|error| error.is_harmless()));
         assert!(cluster.dials < 150, "{} dials", cluster.dials);
@@ -110,7 +108,7 @@ fn a_cluster_that_is_gone_is_dialed_seldom_and_found_again_through_any_node() {
 #[test]
 fn concurrent_reads_share_a_send_unless_one_replica_answers_alone() {
     let sends_of = |level, keys: &[String]| {
-        let mut cluster = warm(true);
+        let mut cluster = warm();
         cluster.options.levels = LevelsAsked::both(level);
         for (key, tag) in keys.iter().zip(0..) {
             cluster.router.submit(cluster.now, tag, &cluster.options, Command::Get { key: key.as_bytes() });
@@ -125,7 +123,7 @@ fn concurrent_reads_share_a_send_unless_one_replica_answers_alone() {
 
 #[test]
 fn hedges_stay_within_their_budget() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     cluster.slow_one_in = 20;
     get_many(&mut cluster, 3000);
     assert!((20..=35).contains(&cluster.router.counters().hedges), "{:?}", cluster.router.counters());
@@ -133,7 +131,7 @@ fn hedges_stay_within_their_budget() {
 
 #[test]
 fn a_slow_replica_is_avoided_unless_most_are_slow() {
-    let (mut cluster, [first, second, _]) = (warm(true), replicas_of(b"key"));
+    let (mut cluster, [first, second, _]) = (warm(), replicas_of(b"key"));
     for (slow, chosen) in [(first, second), (second, first)] {
         cluster.router.topology.note_slow(slow as u64 + 1, cluster.now);
         assert_eq!((cluster.ask(GET).0, cluster.log.pop().unwrap().node), (Ok(Answer::Absent), chosen));
@@ -142,7 +140,7 @@ fn a_slow_replica_is_avoided_unless_most_are_slow() {
 
 #[test]
 fn slowness_of_more_than_a_rack_is_load_and_leaves_the_routes_even() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     let mut avoided_after = |pause, slow: &[u64]| {
         cluster.pass(pause);
         slow.iter().for_each(|node| cluster.router.topology.note_slow(*node, cluster.now));
@@ -156,7 +154,7 @@ fn slowness_of_more_than_a_rack_is_load_and_leaves_the_routes_even() {
 
 #[test]
 fn a_distant_cluster_is_not_taken_for_a_silent_one() {
-    let mut cluster = Cluster::new(true, Routing::default());
+    let mut cluster = Cluster::new(Routing::default());
     cluster.round_trip = ms(150);
     let mut cluster = cluster.connected();
     get_many(&mut cluster, 500);
@@ -165,7 +163,7 @@ fn a_distant_cluster_is_not_taken_for_a_silent_one() {
 
 #[test]
 fn reads_at_one_stay_in_the_rack_while_it_answers() {
-    let mut cluster = Cluster::new(true, Routing::default().with_rack("rack2")).connected();
+    let mut cluster = Cluster::new(Routing::default().with_rack("rack2")).connected();
     cluster.options.levels = LevelsAsked::both(Level::One);
     get_many(&mut cluster, 100);
     pipeline(&mut cluster, &["get a", "get b", "get c"]);
@@ -180,7 +178,7 @@ fn reads_at_one_stay_in_the_rack_while_it_answers() {
 fn all_tries_of_a_write_have_one_version_or_one_call_id() {
     for state in [State::Frozen, State::Dead] {
         for (name, write) in [("put", put()), ("incr a", data::call(Some(0), &["incr", "a"]))] {
-            let mut cluster = warm(true);
+            let mut cluster = warm();
             cluster.fails_at = Some((name, state));
             let (outcome, took) = cluster.ask(write);
             assert!(outcome.is_ok() && took < ms(100), "{outcome:?} after {took:?}");
@@ -193,9 +191,10 @@ fn all_tries_of_a_write_have_one_version_or_one_call_id() {
 #[test]
 fn a_write_without_a_guard_is_sent_once() {
     for state in [State::Frozen, State::Dead] {
-        let (incr, pop) = (data::call(Some(0), &["incr", "a"]), data::call(Some(0), &["blpop", "a"]));
-        for (is_new, name, write) in [(false, "put", put()), (false, "incr a", incr), (true, "blpop a", pop)] {
-            let mut cluster = warm(is_new);
+        for (name, write) in [("put", put()), ("blpop a", data::call(Some(0), &["blpop", "a"]))] {
+            let mut cluster = Cluster::new(Routing::default().with_stamps(false)).connected();
+            get_many(&mut cluster, 300);
+            cluster.log.clear();
             cluster.fails_at = Some((name, state));
             assert_eq!((cluster.ask(write).0, cluster.log.len()), (Err(ClientError::Unknown { version: None }), 1));
         }
@@ -205,7 +204,7 @@ fn a_write_without_a_guard_is_sent_once() {
 #[test]
 fn a_refusal_does_not_settle_a_try_that_may_have_arrived() {
     for state in [State::Frozen, State::Dead] {
-        let mut cluster = warm(true);
+        let mut cluster = warm();
         (cluster.fails_at, cluster.refuses) = (Some(("put", state)), ("put", 100));
         assert!(matches!(cluster.ask(put()).0, Err(ClientError::Unknown { version: Some(_) })));
         assert!(cluster.log.len() <= 5, "{:?}", cluster.log);
@@ -214,7 +213,7 @@ fn a_refusal_does_not_settle_a_try_that_may_have_arrived() {
 
 #[test]
 fn overload_backs_off_and_is_reported_in_the_end() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     cluster.refuses = ("get", 5);
     let (outcome, took) = cluster.ask(GET);
     assert!(matches!(outcome, Err(ClientError::Failed { code: ErrorCode::Overloaded, .. })) && took >= ms(30));
@@ -223,7 +222,7 @@ fn overload_backs_off_and_is_reported_in_the_end() {
 
 #[test]
 fn a_put_passes_a_node_whose_disk_is_full() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     cluster.full = vec![owner()];
     assert!(matches!(cluster.ask(put()).0, Ok(Answer::Done(_))));
     cluster.full = (0..NODES).collect();
@@ -232,7 +231,7 @@ fn a_put_passes_a_node_whose_disk_is_full() {
 
 #[test]
 fn a_deadline_covers_all_tries() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     cluster.options.deadline = Some(Duration::MAX);
     assert_eq!(cluster.ask(GET).0, Ok(Answer::Absent));
     cluster.states = [State::Frozen; NODES];
@@ -246,7 +245,7 @@ fn a_deadline_covers_all_tries() {
 #[test]
 fn dependent_calls_are_repeated_in_their_order() {
     for state in [State::Frozen, State::Dead] {
-        let mut cluster = warm(true);
+        let mut cluster = warm();
         cluster.fails_at = Some(("incr a 1", state));
         let lines = ["incr a 1", "incr a 2", "get a", "incr a 3", "dbsize", "incr b"];
         assert!(pipeline(&mut cluster, &lines).iter().all(Result::is_ok));
@@ -257,7 +256,7 @@ fn dependent_calls_are_repeated_in_their_order() {
 #[test]
 fn a_refused_call_is_not_retried_behind_a_later_one_of_its_key() {
     for (second, is_retried) in [("incr a 2", false), ("incr b", true)] {
-        let mut cluster = warm(true);
+        let mut cluster = warm();
         cluster.refuses = ("incr a 1", 1);
         let results = pipeline(&mut cluster, &["incr a 1", second]);
         assert_eq!((results[0].is_ok(), results[1].is_ok()), (is_retried, true));
@@ -266,7 +265,7 @@ fn a_refused_call_is_not_retried_behind_a_later_one_of_its_key() {
 
 #[test]
 fn a_cancelled_operation_leaves_nothing_behind() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     cluster.states[owner()] = State::Frozen;
     let tickets: Vec<_> = (0..2000).map(|_| cluster.router.submit(cluster.now, 0, &Options::default(), GET)).collect();
     cluster.router.cancel(cluster.now, tickets);
@@ -278,7 +277,7 @@ fn a_cancelled_operation_leaves_nothing_behind() {
 
 #[test]
 fn an_inconsistent_hello_leaves_only_its_sender() {
-    let sound = warm(false).router.server().unwrap().clone();
+    let sound = warm().router.server().unwrap().clone();
     let changes: [fn(&mut crate::ServerInfo); 4] =
         [|it| it.owners[0] = 9, |it| _ = it.owners.pop(), |it| it.node_id = 9, |it| it.nodes[1].cores = 0];
     for change in changes {
@@ -293,7 +292,7 @@ fn an_inconsistent_hello_leaves_only_its_sender() {
 #[ignore = "full tier"]
 fn under_random_faults_each_operation_ends_once_and_no_write_gets_two_guards() {
     for seed in 0..40 {
-        let mut cluster = Cluster::new(seed % 4 > 0, Routing::default()).connected();
+        let mut cluster = Cluster::new(Routing::default()).connected();
         cluster.chaos = Some(ringkv_base::prng::Prng::new(seed));
         for round in 0..20 {
             let names = ["incr", "incr", "get", "blpop", "incr"];
@@ -316,7 +315,7 @@ fn under_random_faults_each_operation_ends_once_and_no_write_gets_two_guards() {
 
 #[test]
 fn a_node_is_not_avoided_because_its_stamp_came_second() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     cluster.slow_one_in = 1;
     assert!(cluster.ask(put()).0.is_ok());
     assert_eq!(cluster.router.counters().hedges, 1);
@@ -325,7 +324,7 @@ fn a_node_is_not_avoided_because_its_stamp_came_second() {
 
 #[test]
 fn the_tickets_of_a_past_burst_cancel_no_later_operation() {
-    let mut cluster = warm(true);
+    let mut cluster = warm();
     let (router, now) = (&mut cluster.router, cluster.now);
     let mut burst: Vec<_> = (0..5000).map(|tag| router.submit(now, tag, &cluster.options, GET)).collect();
     burst.remove(7);

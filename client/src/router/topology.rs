@@ -1,7 +1,7 @@
 //! Which nodes and cores serve a key.
 //!
-//! A hello names the nodes, and the first owner of each vnode. Nodes from release 0.1.12 on also give routes, with racks, replicas and
-//! leaders. A client that does not follow the ring sees one node, whichever answers at its addresses.
+//! A hello names the nodes, and the first owner of each vnode. Routes add racks, replicas and leaders. A client that does not follow the
+//! ring sees one node, whichever answers at its addresses.
 
 use super::LinkId;
 use super::health::Health;
@@ -86,8 +86,6 @@ pub(super) struct Topology {
     pub home: u64,
     /// The client connects to several nodes.
     pub is_cluster: bool,
-    /// The client uses routes, and a node has offered them.
-    pub offers_routes: bool,
     pub follows_ring: bool,
     is_single: bool,
     has_one_seat: bool,

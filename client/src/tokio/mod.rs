@@ -48,7 +48,7 @@ impl Client {
     /// Connects to the first address that answers, and learns the cluster from it. Each address gets `retries` further tries.
     ///
     /// # Errors
-    /// `Failed` if the server refuses the credential or lacks the namespace, and `Disconnected` if no server answers.
+    /// `Failed` if the server refuses the credential, lacks the namespace or is older than 0.1.15. `Disconnected` if no server answers.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
         Client::connect_with(config, Routing::default()).await
     }
@@ -222,7 +222,7 @@ impl Client {
 
     /// All namespaces.
     pub async fn namespaces(&self) -> Result<Vec<NamespaceInfo>, ClientError> {
-        request::namespaces(self.call(request::namespace_list(&self.server())).await?)
+        request::namespaces(self.call(Command::NamespaceTerms).await?)
     }
 
     /// A zero TTL is none.
@@ -242,16 +242,14 @@ impl Client {
         request::namespace(self.call(command).await?)
     }
 
-    /// As `namespace_create`, with more said. A node that knows no compression answers `UnknownKind`; one that knows no
-    /// levels of a namespace, or no other number of replicas than 3, does the rest, and this says so with the same code.
+    /// As `namespace_create`, with compression, levels and the number of replicas.
     pub async fn namespace_create_with(&self, name: &str, options: NamespaceOptions) -> Result<NamespaceInfo, ClientError> {
-        request::namespace_with(self.call(Command::NamespaceMake(options.spec(name))).await?, options.levels, options.replicas)
+        request::namespace(self.call(Command::NamespaceMake(options.spec(name))).await?)
     }
 
-    /// As `namespace_alter`, with more said. A node that knows no compression answers `UnknownKind`; one that knows no
-    /// levels of a namespace does the rest, and this says so with the same code.
+    /// As `namespace_alter`, with compression and levels. Stored tables take on another compression as compactions rewrite them.
     pub async fn namespace_alter_with(&self, name: &str, changes: NamespaceChanges) -> Result<NamespaceInfo, ClientError> {
-        request::namespace_with(self.call(Command::NamespaceChange(changes.change(name))).await?, changes.levels, None)
+        request::namespace(self.call(Command::NamespaceChange(changes.change(name))).await?)
     }
 
     /// A snapshot on the node under this name; lines of `key:value` about it.

@@ -2,7 +2,9 @@
 
 use ringkv::base::record::Version;
 use ringkv::limits::FRAME_BYTES_MAX;
-use ringkv::wire::command::{Command, ErrorCode, ErrorReply, HelloOk, LevelsAsked, Limits, List, Node, Reply, Value};
+use ringkv::wire::command::{
+    Command, ErrorCode, ErrorReply, FEATURE_TTL_COVERS_ALL, HelloOk, LevelsAsked, Limits, List, Node, Reply, Value,
+};
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{Form, decode_request, encode_reply};
 use std::collections::HashMap;
@@ -66,7 +68,7 @@ struct State {
     streams: Mutex<Vec<TcpStream>>,
     /// Its own port, and those of all nodes. A node's port is its id.
     ring: OnceLock<(u16, Vec<u16>)>,
-    /// Of the last request.
+    /// Of the last request with a key.
     levels: Mutex<LevelsAsked>,
 }
 
@@ -158,7 +160,9 @@ impl State {
             for frame in reader.feed(&chunk[..len]) {
                 let frame = frame.unwrap();
                 let request = decode_request(Form::from(&frame), frame.body).unwrap();
-                *self.levels.lock().unwrap() = request.levels;
+                if request.command.row().has_keys {
+                    *self.levels.lock().unwrap() = request.levels;
+                }
                 let start = out.len();
                 self.answer(&mut out, frame.id, &request.command);
                 answers.push((start, out.len()));
@@ -192,6 +196,9 @@ impl State {
         }
         if let Command::Info = command {
             return encode_reply(out, id, &Reply::Text(""));
+        }
+        if let Command::Catalog { .. } = command {
+            return encode_reply(out, id, &Reply::Error(ErrorReply::new(ErrorCode::Failed, "this server has no routes")));
         }
         let number = self.requests.fetch_add(1, Ordering::SeqCst) + 1;
         let strikes = number.is_multiple_of(50);
@@ -261,7 +268,7 @@ impl State {
             node_id: own.into(),
             cluster_id: [0; 16],
             epoch: 1,
-            features: 0,
+            features: FEATURE_TTL_COVERS_ALL,
             limits: Limits {
                 frame_bytes_max: FRAME_BYTES_MAX as u32,
                 key_bytes_max: 32_768,

@@ -212,19 +212,14 @@ impl Restore<'_> {
     }
 
     /// Chooses the goal and its base. The cluster keeps the plan before any long or lasting step.
-    fn fix_plan(
-        &mut self,
-        link: &mut Link,
-        config: &ClientConfig,
-        Status { state, run, is_heir, .. }: &Status,
-    ) -> Result<Manifest, String> {
+    fn fix_plan(&mut self, link: &mut Link, config: &ClientConfig, Status { state, is_heir, .. }: &Status) -> Result<Manifest, String> {
         let (request, earlier) = (request_of(self.flags), Plan::decode(&link.note(Note::Restore)?).ok());
         let goal = request.goal_after(earlier, state, &self.bases).map_err(|then_ms| {
             let (then, now) = (show(then_ms), show(self.flags.at.as_ref().map_or(0, |at| at.0)));
             format!("an interrupted restore meant --at {then} by these words, and now they mean --at {now}; give one of the two")
         })?;
         let is_relative = self.flags.at.as_ref().is_some_and(|(_, words)| words.ends_with("ago") || words == "now");
-        if earlier.is_none() && is_relative && (self.is_begun(state) || *run == 0 && is_restoring(state)) {
+        if earlier.is_none() && is_relative && self.is_begun(state) {
             return Err("an interrupted restore has not stored its goal, so --at must name the date and the time".to_owned());
         }
         let (mut base, moment) = self.locate(goal)?;
@@ -390,7 +385,7 @@ impl Restore<'_> {
     /// Replays what the mirror lacks, and promotes it.
     fn replay(&self, link: &mut Link, config: &ClientConfig, base: &Manifest, last: u64) -> Result<Replayed, String> {
         const OTHER_RUN: &str = "another process has changed this cluster meanwhile";
-        let Status { state, mut position, run, .. } = link.status()?;
+        let Status { state, mut position, .. } = link.status()?;
         if (state.role, state.base) != (Role::Mirror, base.alias()) {
             return Err(OTHER_RUN.to_owned());
         }
@@ -411,7 +406,7 @@ impl Restore<'_> {
         if link.status()?.position != point.id {
             return Err(OTHER_RUN.to_owned());
         }
-        if self.plan.was_source && run != 0 {
+        if self.plan.was_source {
             link.order(Order::Inherit { successor: state.successor })?;
         }
         link.order(Order::Promote { successor: state.successor, is_forced: false })?;

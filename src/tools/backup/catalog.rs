@@ -3,21 +3,18 @@
 
 use super::calls::is_transient;
 use super::file::Writer;
-use super::{Job, Namespace, cannot_write, nodes, plain, say, show};
-use ringkv_client::{Answer, Client, ClientConfig, ClientError, Data, NamespaceChanges, NamespaceOptions, PolicyInfo};
-use ringkv_wire::command::{Command, FEATURE_POLICIES};
+use super::{Job, Namespace, cannot_write, plain, say, show};
+use ringkv_client::{Client, ClientConfig, ClientError, NamespaceChanges, NamespaceOptions, PolicyInfo};
+use ringkv_wire::command::Command;
 use std::time::Duration;
 
-/// A new cluster takes about a second to find that all its nodes have this release. Until then it refuses the port's choice.
+/// A new cluster of 0.1.15 takes about a second to raise its version. Until then it refuses the port's choice.
 const VERSION_PAUSE: Duration = Duration::from_millis(250);
 const VERSION_WAITS_MAX: u32 = 60;
 
 /// Writes the port's choice, what default times to live cover, the limits of size, and all merge functions, also those that no
 /// namespace uses.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
-    if client.server().features & FEATURE_POLICIES == 0 {
-        return Ok(());
-    }
     if let Some(name) = port_choice(client).map_err(say)? {
         writer.port_choice(&name).map_err(cannot_write)?;
     }
@@ -36,13 +33,9 @@ pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'
     }
 }
 
-/// `None` if the port has made no choice. A release before 0.1.15 refuses the question, and stores none.
+/// `None` if the port has made no choice.
 fn port_choice(client: &mut Client) -> Result<Option<Vec<u8>>, ClientError> {
-    match client.command(Command::Catalog { words: vec![&b"port"[..]].into() }) {
-        Ok(Answer::Called(called)) => Ok(if let Data::Bytes(name) = called.data()? { Some(name) } else { None }),
-        Err(error) if is_transient(&error) => Err(error),
-        _ => Ok(None),
-    }
+    client.command(Command::Catalog { words: vec![&b"port"[..]].into() })?.to()
 }
 
 /// Gives the port the choice of the backup. A port that has made its own keeps that, because its clients rely on it.
@@ -51,25 +44,19 @@ pub(super) fn restore_port_choice(job: &mut Job<'_>, client: &mut Client, name: 
     if name == b"OK" {
         return;
     }
-    let choose = |node: &mut Client| node.command(Command::Catalog { words: vec![b"port", name].into() }).map(drop);
     for waits in 0.. {
-        match change(job.config, client, &choose) {
-            Ok(()) => return,
+        match client.command(Command::Catalog { words: vec![b"port", name].into() }).map_err(say) {
+            Ok(_) => return,
             Err(why) if why.contains("needs release") && waits < VERSION_WAITS_MAX => ringkv_io::host::sleep(VERSION_PAUSE),
             Err(why) => return job.fail("the Redis Cluster port's choice of keys", why),
         }
     }
 }
 
-/// Sets the limit of size of a namespace, or removes it.
-pub(super) fn set_max_size(config: &ClientConfig, client: &mut Client, name: &str, bytes: Option<u64>) -> Result<(), String> {
-    change(config, client, &|node| node.set_max_size(name, bytes))
-}
-
 /// Stores a merge function in place of one with the same name.
 pub(super) fn restore_function(job: &mut Job<'_>, client: &mut Client, name: &str, lua: &[u8]) {
     let is_stored = client.merge_functions().is_ok_and(|all| all.iter().any(|(known, text)| known == name.as_bytes() && text == lua));
-    let stored = if is_stored { Ok(()) } else { change(job.config, client, &|node| node.set_merge_function(name, Some(lua))) };
+    let stored = if is_stored { Ok(()) } else { client.set_merge_function(name, Some(lua)).map_err(say) };
     match stored {
         Ok(()) => job.tally.merge_functions += 1,
         Err(why) => job.fail(&format!("the merge function {}", show(name.as_bytes())), why),
@@ -88,14 +75,13 @@ pub(crate) fn make_way(
     let Some(old) = strict.iter().chain(&others).find(|it| it.row.name == name) else { return Ok(()) };
     let has = old.policy.as_ref().map_or("newest", |it| &it.policy);
     if has != policy && (may_delete(has) || has != "strict" && plain::count_keys(config, &old.row, 1)? == 0) {
-        change(config, client, &|node| node.namespace_remove(name))?;
+        client.namespace_remove(name).map_err(say)?;
     }
     Ok(())
 }
 
 /// Makes a namespace unless it is there. Errors: why its keys cannot be restored.
 pub(super) fn make_namespace(
-    config: &ClientConfig,
     client: &mut Client,
     name: &str,
     options: NamespaceOptions,
@@ -108,14 +94,15 @@ pub(super) fn make_namespace(
         let needs = policy.map_or(has, |policy| &policy.policy);
         return if has == needs { Ok(()) } else { Err(format!("it has the policy {has}, and its backup {}", show(needs.as_bytes()))) };
     }
-    change(config, client, &|node| match policy {
+    let made = match policy {
         // A strict namespace has as many replicas as the databases of its new cluster.
         Some(policy) if policy.policy == "strict" => {
-            node.namespace_create_as(policy, NamespaceOptions { replicas: None, ..options }, ttl_covers_all)
+            client.namespace_create_as(policy, NamespaceOptions { replicas: None, ..options }, ttl_covers_all)
         }
-        Some(policy) => node.namespace_create_merging(policy, options),
-        None => node.namespace_create_with(name, options).map(drop),
-    })
+        Some(policy) => client.namespace_create_merging(policy, options),
+        None => client.namespace_create_with(name, options).map(drop),
+    };
+    made.map_err(say)
 }
 
 /// Gives a namespace that was there before the options of its backup.
@@ -128,14 +115,8 @@ pub(super) fn restore_options(job: &mut Job<'_>, client: &mut Client, name: &str
         return;
     }
     let changes = NamespaceChanges { default_ttl: Some(default_ttl), durability: Some(durability), compression: Some(compression), levels };
-    match change(job.config, client, &|node| node.namespace_alter_with(name, changes).map(drop)) {
-        Ok(()) => job.tally.settings += 1,
+    match client.namespace_alter_with(name, changes).map_err(say) {
+        Ok(_) => job.tally.settings += 1,
         Err(why) => job.fail(&format!("the set of options of namespace {}", show(name.as_bytes())), why),
     }
-}
-
-/// Among older programs only the first node of a cluster changes the catalog, so all are asked.
-fn change(config: &ClientConfig, client: &mut Client, change: &dyn Fn(&mut Client) -> Result<(), ClientError>) -> Result<(), String> {
-    let Err(refused) = change(client) else { return Ok(()) };
-    if nodes(config, client, "default").any(|mut node| change(&mut node).is_ok()) { Ok(()) } else { Err(say(refused)) }
 }

@@ -11,7 +11,7 @@
 
 use super::calls::{Home, ask, says};
 use super::file::{Part, ROW_BYTES_MAX, Row, Writer};
-use super::{Job, Namespace, cannot_write, connect, databases, say, server};
+use super::{Job, Namespace, cannot_write, connect, say, server};
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
@@ -35,7 +35,7 @@ const NO_SENSE: &str = "the node's answer to CUT makes no sense";
 /// Where a base lies in the feed.
 pub struct Origin {
     pub point: Point,
-    /// It is unknown before release 0.1.15.
+    /// The last change before the cut, if the node knows it.
     pub anchor: Anchor,
     pub taken_at: Mono,
     /// The `FUNCTION DUMP` of that moment.
@@ -93,7 +93,7 @@ fn rules_of(map: &Data) -> Option<Vec<Rule>> {
 }
 
 impl Cut {
-    /// None: a node is too old for a cut, or the user may not read all keys.
+    /// None: the user may not read all keys.
     pub(super) fn take(job: &Job<'_>) -> Result<Option<Cut>, String> {
         let mut client = connect(job.config, "default")?;
         let home = server::home(&mut client)?;
@@ -101,12 +101,7 @@ impl Cut {
             Ok(Data::Array(answer)) => answer,
             Ok(_) => return Err(NO_SENSE.to_owned()),
             Err(ringkv_client::ClientError::Failed { code: ringkv_wire::command::ErrorCode::Unauthorized, .. }) => return Ok(None),
-            Err(error)
-                if databases::are_absent(&error)
-                    || ["ERR unknown command", "NOPERM", "needs release"].iter().any(|it| says(&error, it)) =>
-            {
-                return Ok(None);
-            }
+            Err(error) if says(&error, "NOPERM") => return Ok(None),
             Err(error) => return Err(format!("the databases: {}", say(error))),
         };
         Cut::new(client, home, &answer, (job.now_ms)()).map(Some)

@@ -1,4 +1,4 @@
-//! Scans databases and strict namespaces into a backup where no cut can be taken: at older nodes, and for a user who may not read all keys.
+//! Scans databases and strict namespaces into a backup for a user who may not read all keys, and so cannot take a cut.
 //!
 //! Small keys are read many at a time. A larger key is read alone: in one step if it fits into one answer, so that it is a snapshot, and
 //! else piece by piece while others may write to it.
@@ -23,11 +23,11 @@ const SNAPSHOT_BYTES: usize = VALUE_BYTES_MAX - 64 * 1024;
 const PIECE_BYTES: usize = 1024 * 1024;
 /// How often a key is read from its start when writers make its cursor void.
 const READS_MAX: usize = 8;
-/// For nodes without `DUMP-PIECE`: value and deadline in one step, so that they belong together.
+/// For a user who may not run `DUMP-PIECE`: value and deadline in one step, so that they belong together.
 const DUMP_SCRIPT: &[u8] = b"return {redis.call('dump', KEYS[1]), redis.call('pexpiretime', KEYS[1])}";
 const NO_SENSE: ClientError = ClientError::Protocol("it is no piece of a key");
 
-/// How often SWAPDB has swapped databases. None: the node cannot swap any, or lets nobody look into them.
+/// How often SWAPDB has swapped databases. None: no database is free, or the user may not ask.
 fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
     let Some(&number) = free_databases(client)?.first() else { return Ok(None) };
     match client.database(number).call("info", &[&"persistence"]) {
@@ -36,14 +36,9 @@ fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
             let count = text.lines().find_map(|line| line.strip_prefix("ringkv_databases_swapped:"));
             Ok(count.and_then(|count| count.parse().ok()))
         }
-        Ok(_) | Err(ClientError::Failed { code: ErrorCode::UnknownKind | ErrorCode::Unauthorized, .. }) => Ok(None),
+        Ok(_) | Err(ClientError::Failed { code: ErrorCode::Unauthorized, .. }) => Ok(None),
         Err(error) => Err(format!("the databases: {error}")),
     }
-}
-
-/// Whether an error comes from an earlier program that has no databases, or none in a cluster.
-pub(super) fn are_absent(error: &ClientError) -> bool {
-    matches!(error, ClientError::Failed { code: ErrorCode::UnknownKind, .. }) || says(error, "one of a cluster")
 }
 
 /// The databases that hold something.
@@ -53,7 +48,6 @@ fn in_use(job: &mut Job<'_>, client: &mut Client) -> Result<Vec<u8>, String> {
         match ask(client, &Home::Database(number), &[b"randomkey"])? {
             Ok(Data::Null) => {}
             Ok(_) => found.push(number),
-            Err(error) if are_absent(&error) => break,
             Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) => {
                 if !std::mem::replace(&mut is_reported, true) {
                     job.leave_out("what the user may not read of the databases", say(error));
@@ -163,7 +157,7 @@ fn piece_of_dump(answer: Data) -> Read {
 struct Source<'a> {
     client: &'a mut Client,
     home: &'a Home,
-    /// False: the node runs an earlier program, or the user may not run `DUMP-PIECE`. Then `DUMP` reads values of up to 16 MiB.
+    /// False: the user may not run `DUMP-PIECE`. Then `DUMP` reads values of up to 16 MiB.
     has_pieces: bool,
 }
 
@@ -175,8 +169,8 @@ impl Source<'_> {
             let calls: Vec<_> =
                 keys.iter().map(|key| self.home.call(&[b"dump-piece", key, NO_CURSOR, bytes.as_bytes(), b"whole"])).collect();
             let outcomes = run(self.client, &calls, data)?;
-            let is_unknown = |error: &ClientError| says(error, "ERR unknown command") || says(error, "run the 'dump-piece' command");
-            if !outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(is_unknown)) {
+            let is_forbidden = |error: &ClientError| says(error, "run the 'dump-piece' command");
+            if !outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(is_forbidden)) {
                 return Ok(outcomes.into_iter().map(|outcome| outcome.and_then(piece_of)).collect());
             }
             self.has_pieces = false;

@@ -147,7 +147,7 @@ impl Loader {
         for (row, outcome) in rows.iter().zip(run(&mut self.client, &calls, data)?) {
             match outcome {
                 Ok(_) => job.count_restored(&self.home, row),
-                Err(error) => job.fail(&self.home.name(row.key), explain(error)),
+                Err(error) => job.fail(&self.home.name(row.key), say(error)),
             }
         }
         Ok(())
@@ -204,7 +204,7 @@ impl Loader {
                 }
                 // What a write costs depends on the nodes of the trees that it touches, so only the node knows whether it is too large.
                 Err(error) if cut.items > 1 && !is_transient(&error) => growing.items_max = cut.items / 2,
-                Err(error) => growing.failure = Some(explain(error)),
+                Err(error) => growing.failure = Some(say(error)),
             }
         }
         Ok(())
@@ -275,12 +275,4 @@ impl Loader {
 /// Whether one command writes a whole value, whose first cut this is.
 fn is_small(cut: &Cut<'_>, value: &[u8]) -> bool {
     cut.bytes.len() == value.len() && (cut.fits_word() || matches!(Item::read(&mut Reader::new(value)), Ok(Item::String(_))))
-}
-
-fn explain(error: ringkv_client::ClientError) -> String {
-    match () {
-        () if says(&error, "ERR unknown command") => "the node runs an earlier program; upgrade it".to_owned(),
-        () if says(&error, "no piece that DUMP-PIECE gave") => format!("{}; the node may run an earlier program", say(error)),
-        () => say(error),
-    }
 }

@@ -1,14 +1,13 @@
 //! Ordinary namespaces in a backup: each key with its value and deadline.
 //!
-//! Keys are found by a scan at a quorum, and each value is read at a quorum. A node before release 0.1.10 scans only its own replica, so
-//! in a cluster with such a node all nodes are asked.
+//! Keys are found by a scan at a quorum, and each value is read at a quorum.
 
 use super::calls::{Home, data, is_transient, run};
 use super::file::{Row, Writer};
-use super::{Job, Pace, TOGETHER_MAX, cannot_write, connect, nodes, say};
+use super::{Job, Pace, TOGETHER_MAX, cannot_write, connect, say};
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_client::{Answer, Client, ClientConfig, ClientError, NamespaceInfo};
-use ringkv_wire::command::{Command, Condition, ErrorCode, FEATURE_SCAN_LEVELS, Level, LevelsAsked, Put, Scan, TTL_NEVER, WriteOptions};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Level, Put, Scan, TTL_NEVER, WriteOptions};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -104,60 +103,33 @@ pub(super) fn restore(job: &mut Job<'_>, client: &mut Client, home: &Home, rows:
 /// A namespace that is read.
 struct Namespace {
     name: String,
-    /// Of a majority, where each key has so many replicas.
-    majority: usize,
+    /// The level of its scans.
+    level: Level,
     /// The scan of a vnode ends once it has so many.
     keys_max: usize,
     client: Client,
-    /// Those that answer, each by itself.
-    nodes: Vec<Client>,
 }
 
 impl Namespace {
     fn open(config: &ClientConfig, row: &NamespaceInfo) -> Result<Namespace, String> {
-        let client = connect(config, &row.name)?;
-        let all = client.server().nodes.len().max(1);
         let level = if config.levels.read == Some(Level::All) { Level::All } else { Level::Quorum };
-        let config = &ClientConfig { levels: LevelsAsked::both(level), ..config.clone() };
-        let nodes: Vec<Client> = nodes(config, &client, &row.name).collect();
-        // A node that is alone may know itself by an address that does not lead to it from here.
-        let nodes = if all == 1 { vec![connect(config, &row.name)?] } else { nodes };
-        Ok(Namespace { name: row.name.clone(), majority: usize::from(row.replicas).min(all) / 2 + 1, keys_max: usize::MAX, client, nodes })
+        Ok(Namespace { name: row.name.clone(), level, keys_max: usize::MAX, client: connect(config, &row.name)? })
     }
 
-    /// The keys of these vnodes, vnode by vnode. A node is asked for all of them at once: most vnodes of a small
+    /// The keys of these vnodes, vnode by vnode. Their first pages are asked for at once: most vnodes of a small
     /// cluster are empty, and waiting for each would take longer than all else.
     fn keys(&mut self, vnodes: Range<u32>) -> Result<Vec<Vec<u8>>, String> {
-        let mut found: Vec<(BTreeSet<Vec<u8>>, usize)> = vnodes.clone().map(|_| Default::default()).collect();
-        let mut last = String::new();
-        let is_one_enough = self.nodes.iter().all(|node| node.server().features & FEATURE_SCAN_LEVELS != 0);
-        for _ in 0..self.nodes.len() {
-            let open: Vec<_> = vnodes.clone().zip(&mut found).filter(|(_, (_, answered))| !is_one_enough || *answered == 0).collect();
-            let node = &mut self.nodes[0];
-            let mut pipeline = node.pipeline();
-            open.iter().for_each(|(vnode, _)| _ = pipeline.add(scan_of(*vnode, b"")));
-            let pages = pipeline.run();
-            for ((vnode, (keys, answered)), page) in open.into_iter().zip(pages) {
-                match scan(node, (vnode, self.keys_max), page, keys) {
-                    Ok(()) => *answered += if is_one_enough { self.majority } else { 1 },
-                    // The next node is asked for the rest, so that a silent one costs few timeouts.
-                    Err(error @ ClientError::TimedOut) => {
-                        last = error.to_string();
-                        break;
-                    }
-                    Err(error) => last = error.to_string(),
-                }
-            }
-            if is_one_enough && found.iter().all(|(_, answered)| *answered > 0) {
-                break;
-            }
-            self.nodes.rotate_left(1);
+        let (mut client, mut found) = (self.client.with_level(self.level), Vec::new());
+        let mut pipeline = client.pipeline();
+        vnodes.clone().for_each(|vnode| _ = pipeline.add(scan_of(vnode, b"")));
+        let pages = pipeline.run();
+        for (vnode, page) in vnodes.zip(pages) {
+            let mut keys = BTreeSet::new();
+            scan(&mut client, (vnode, self.keys_max), page, &mut keys)
+                .map_err(|error| format!("vnode {vnode} of {} has too few replicas that answer; the last error: {error}", self.name))?;
+            found.extend(keys);
         }
-        if let Some((vnode, _)) = vnodes.zip(&found).find(|(_, (_, answered))| *answered < self.majority) {
-            let (name, majority) = (&self.name, self.majority);
-            return Err(format!("vnode {vnode} of {name} needs {majority} replicas that answer; the last error: {last}"));
-        }
-        Ok(found.into_iter().flat_map(|(keys, _)| keys).collect())
+        Ok(found)
     }
 }
 
@@ -165,9 +137,9 @@ fn scan_of(vnode: u32, cursor: &[u8]) -> Command<'_> {
     Command::Scan(Scan { vnode, cursor, limit: SCAN_ENTRIES_MAX as u32, with_values: false })
 }
 
-/// Adds the keys of a vnode that a node lists. `page` is its answer for the first page.
+/// Adds the keys of a vnode. `page` is the answer for its first page.
 fn scan(
-    node: &mut Client,
+    client: &mut Client,
     (vnode, keys_max): (u32, usize),
     mut page: Result<Answer, ClientError>,
     keys: &mut BTreeSet<Vec<u8>>,
@@ -175,7 +147,7 @@ fn scan(
     let mut cursor = Vec::new();
     loop {
         if let Err(ClientError::Failed { code: ErrorCode::Overloaded | ErrorCode::DeadlinePassed, .. } | ClientError::TimedOut) = page {
-            page = node.command(scan_of(vnode, &cursor));
+            page = client.command(scan_of(vnode, &cursor));
         }
         let Answer::Page(found) = page? else { return Err(ClientError::Protocol("an answer of another kind than asked")) };
         keys.extend(found.entries.into_iter().map(|entry| entry.key));
@@ -183,6 +155,6 @@ fn scan(
         if cursor.is_empty() || keys.len() >= keys_max {
             return Ok(());
         }
-        page = node.command(scan_of(vnode, &cursor));
+        page = client.command(scan_of(vnode, &cursor));
     }
 }

@@ -241,7 +241,7 @@ impl Restore<'_, '_> {
             Mode::Definition => catalog::make_way(config, &mut self.client, wanted, |_| true),
         };
         let is_new = self.client.namespaces().map_err(say)?.iter().all(|row| row.name != name);
-        let made = freed.and_then(|()| catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref(), covers_all));
+        let made = freed.and_then(|()| catalog::make_namespace(&mut self.client, &name, options, policy.as_ref(), covers_all));
         let client = match made.and_then(|()| connect(config, &name)) {
             Ok(client) => client,
             Err(why) => {
@@ -280,7 +280,7 @@ impl Restore<'_, '_> {
     }
 
     fn set_max_size(&mut self, name: &str, bytes: Option<u64>) {
-        if let Err(why) = catalog::set_max_size(self.job.config, &mut self.client, name, bytes) {
+        if let Err(why) = self.client.set_max_size(name, bytes).map_err(say) {
             self.job.fail(&format!("the size limit of namespace {name}"), why);
         }
     }

@@ -10,7 +10,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A move that stands still for so many looks is not waited for.
 const LOOKS_MAX: u32 = 3_000;
 
-/// None: the node is too old, or does not tell this user.
+/// None: the node does not tell this user.
 pub(super) fn map_of(client: &mut Client, number: u8) -> Result<Option<KeyMap>, String> {
     let answer = ask(client, &Home::Database(number), &[b"database", b"map", number.to_string().as_bytes()])?;
     Ok(if let Ok(Data::Bytes(map)) = answer { KeyMap::decode(&map).ok() } else { None })
@@ -50,7 +50,7 @@ fn apply(client: &mut Client, number: u8, rules: &[Rule]) -> Result<(), String> 
 fn map_at_rest(client: &mut Client, number: u8) -> Result<KeyMap, String> {
     let (mut last, mut looks) = (None, 0);
     while looks < LOOKS_MAX {
-        let map = map_of(client, number)?.ok_or("it needs the command DATABASE, and nodes of release 0.1.5 or later")?;
+        let map = map_of(client, number)?.ok_or("it needs the command DATABASE")?;
         if !map.is_moving() {
             return Ok(map);
         }

@@ -1,7 +1,6 @@
 //! What a Redis server has beside its keys, in a backup: function libraries, users and settings.
 
 use super::calls::{Home, ask, free_databases, is_transient, says};
-use super::databases::are_absent;
 use super::file::Writer;
 use super::{Extras, Job, cannot_write, say, show};
 use ringkv_client::{Client, Data, Field};
@@ -15,13 +14,11 @@ pub(super) fn home(client: &mut Client) -> Result<Home, String> {
     Ok(Home::Database(free_databases(client)?.first().copied().unwrap_or(0)))
 }
 
-/// None: there is nothing to save, or it is left out.
+/// None: it is left out.
 fn read(job: &mut Job<'_>, client: &mut Client, what: &str, words: &[&[u8]], advice: &str) -> Result<Option<Data>, String> {
     let home = home(client)?;
     match ask(client, &home, words)? {
         Ok(answer) => Ok(Some(answer)),
-        // An earlier program that does not know the command has nothing of the kind.
-        Err(error) if are_absent(&error) || says(&error, "ERR unknown command") => Ok(None),
         Err(error) if is_transient(&error) => Err(format!("{what}: {}", say(error))),
         Err(error) => {
             job.leave_out(what, format!("{}{advice}", say(error)));

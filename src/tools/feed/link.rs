@@ -33,11 +33,6 @@ impl Failure {
         matches!(self, Failure::Refused(text) if text.split(' ').next() == Some(code))
     }
 
-    /// Whether a node before release 0.1.15 does not know the words.
-    fn is_too_new(&self) -> bool {
-        matches!(self, Failure::Refused(text) if text.starts_with("ERR try FEED"))
-    }
-
     /// Whether the cluster's status is not the one that the caller has seen.
     pub(crate) fn is_outdated(&self) -> bool {
         ["NOFEED", "FEEDGAP", "FEEDENDED", "FEEDHISTORY", "FEEDROLE", "FEEDPOSITION"].iter().any(|code| self.is(code))
@@ -61,9 +56,6 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
         match error {
             _ if is_transient(&error) => Failure::Unavailable(say(error)),
-            ClientError::Failed { message, .. } if message.starts_with("ERR unknown command") => {
-                Failure::Refused("the change feed needs release 0.1.13 or later on all nodes".to_owned())
-            }
             ClientError::Failed { message, .. } => Failure::Refused(message.replace(char::is_control, " ")),
             _ => Failure::Refused(say(error)),
         }
@@ -153,12 +145,8 @@ impl Link {
 
     /// The next page, with its long row. It is empty if nothing comes within `wait`, which is at most 2 s.
     pub(crate) fn read(&mut self, (after, anchor): (Point, Anchor), wait: Duration) -> Result<Page, Failure> {
-        let words = ["READ", &format!("{:016x}", after.history), &after.id.to_string(), &wait.as_millis().to_string()];
-        let reply = match self.feed(&[&words[..], &[&u32::MAX.to_string(), &anchor.to_string()]].concat()) {
-            Err(failure) if failure.is_too_new() => self.feed(&words),
-            reply => reply,
-        };
-        let mut page = Page::decode(&reply?)?;
+        let [history, id, wait_ms] = [format!("{:016x}", after.history), after.id.to_string(), wait.as_millis().to_string()];
+        let mut page = Page::decode(&self.feed(&["READ", &history, &id, &wait_ms, &u32::MAX.to_string(), &anchor.to_string()])?)?;
         if page.after != after.id || after.history != 0 && page.history != after.history {
             return Err(Malformed("another page").into());
         }
@@ -231,19 +219,12 @@ impl Link {
         }
     }
 
-    /// Nodes before release 0.1.15 keep no notes.
     pub(crate) fn note(&mut self, note: Note) -> Result<Vec<u8>, Failure> {
-        match self.feed(&["NOTE", note.name()]) {
-            Err(failure) if failure.is_too_new() => Ok(Vec::new()),
-            reply => Ok(reply?.into_iter().skip(1).collect()),
-        }
+        Ok(self.feed(&["NOTE", note.name()])?.into_iter().skip(1).collect())
     }
 
     pub(crate) fn set_note(&mut self, note: Note, bytes: &[u8]) -> Result<(), Failure> {
-        match self.call(&[b"FEED", b"SETNOTE", note.name().as_bytes(), bytes]) {
-            Err(failure) if !failure.is_too_new() => Err(failure),
-            _ => Ok(()),
-        }
+        self.call(&[b"FEED", b"SETNOTE", note.name().as_bytes(), bytes]).map(drop)
     }
 
     /// A sentence that names the quorum namespaces that may have keys, if there are any.

@@ -22,8 +22,7 @@ pub(super) struct Evictions {
 fn counter(node: &Server, is_over: IsOver) -> Result<u64, String> {
     let info = if let Reply::Bulk(info) = Link::connect(node, is_over)?.must(&[b"INFO", b"stats"])? { info } else { Vec::new() };
     let info = String::from_utf8_lossy(&info);
-    // Release 0.1.0 has only the second one.
-    let count = ["ringkv_evicted_keys_of_all_nodes", "evicted_keys"].iter().find_map(|name| facts::field(&info, name)?.parse().ok());
+    let count = facts::field(&info, "ringkv_evicted_keys_of_all_nodes").and_then(|count| count.parse().ok());
     count.ok_or_else(|| format!("{} does not count them", node.address()))
 }
 

@@ -43,11 +43,7 @@ pub(super) fn take(pair: &mut Pair, replaces: bool, loading: &mut Option<u64>, r
     renew(0)?;
     let (tally, Origin { point, anchor, .. }) =
         backup::empty(&clusters.own).and_then(|()| copy(&clusters, base, &mut renew)).map_err(Failure::Unavailable)?;
-    if pair.own.status()?.run != 0 {
-        pair.own.order(Order::Anchor { successor, at: point.id, anchor })?;
-    } else if point != state.base {
-        return Err(Failure::Unavailable("a leader of the source has changed".to_owned()));
-    }
+    pair.own.order(Order::Anchor { successor, at: point.id, anchor })?;
     pair.own.order(Order::Loaded { successor })?;
     (clusters.screen.say)(&format!("the base is complete, with {} keys", tally.keys));
     Ok(())

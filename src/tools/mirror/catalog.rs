@@ -63,7 +63,7 @@ impl Copier {
         if now.state != own {
             return Ok(false);
         }
-        if is_archived && now.run != 0 {
+        if is_archived {
             pair.own.report("archive", MISSING_ARCHIVE, &[])?;
         } else {
             pair.own.forget("archive", MISSING_ARCHIVE)?;

@@ -208,9 +208,9 @@ pub(super) fn promote(config: &ClientConfig, is_forced: bool, takes_archive: boo
         promoted => promoted?,
     };
     let parent = promoted.state.parent.id;
-    if promoted.run != 0 && takes_archive {
+    if takes_archive {
         link.order(Order::Inherit { successor: state.successor })?;
-    } else if promoted.run != 0 && !promoted.is_heir && state.role == Role::Mirror {
+    } else if !promoted.is_heir && state.role == Role::Mirror {
         (screen.warn)("the old source keeps its archives; `ringkv mirror promote --take-archive` hands them to this cluster");
     }
     (screen.say)(&match parent.ms() {

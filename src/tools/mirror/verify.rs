@@ -22,9 +22,6 @@ fn refused<T>(why: &str) -> Result<T, Failure> {
 pub(super) fn run(clusters: &Clusters) -> Result<(), Failure> {
     let (screen, mut pair) = (clusters.screen, Pair::connect(clusters)?);
     let (own, other) = pair.look()?;
-    if own.run == 0 || other.run == 0 {
-        return refused("this command needs release 0.1.15 or later in both clusters");
-    }
     if (own.state.role, own.state.base.history) != (Role::Mirror, other.state.history) {
         return refused("this cluster is no mirror of the other one; --host names the mirror");
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The namespaces that `from` and `to` have linked, each with the id of `to`. Nodes that refuse the question are too old to have links.
+/// The namespaces that `from` and `to` have linked, each with the id of `to`. There are none if `from` refuses the question.
 pub(crate) fn shared(from: &Region, to: &Region) -> Result<Vec<(String, u64)>, Failure> {
     let ours = match with_sinks(&mut from.cluster.caller(), None) {
         Err(Failure::Refused(_)) => return Ok(Vec::new()),

@@ -2,26 +2,17 @@
 
 use super::{Failure, say};
 use ringkv_client::Client;
-use ringkv_cluster::stopping::Stopping;
 use ringkv_cluster::words::{AS_JSON, Words, parse};
 use ringkv_config::exit;
 use serde_json::{Value, json};
-
-/// How releases before 0.1.12 refuse JSON, and more than one node.
-const OLD_REFUSALS: [&str; 2] = ["`--json` is nothing that a cluster does", "can-stop is followed by at most one"];
-const TOO_OLD: &str = "this node runs a release before 0.1.12, which has no --json and judges only one node; ask a newer node";
 
 /// Sets the exit `code` if a JSON report says no.
 pub(super) fn run(client: &mut Client, words: &str, is_json: bool, code: &mut i32) -> Result<String, Failure> {
     // The node judges words that this program does not know.
     let parsed = parse(words).ok();
     let prefix = if is_json && parsed.as_ref().is_some_and(Words::is_report) { AS_JSON } else { "" };
-    let request = match &parsed {
-        Some(Words::CanStop(Stopping::Rack(name))) => format!("{prefix}can-stop rack {name}"),
-        _ => format!("{prefix}{words}"),
-    };
-    let explain = |why: String| if OLD_REFUSALS.iter().any(|old| why.contains(old)) { TOO_OLD.to_owned() } else { why };
-    let reply = client.cluster(&request).map_err(say).map_err(explain)?;
+    let request = format!("{prefix}{words}");
+    let reply = client.cluster(&request).map_err(say)?;
     if !request.starts_with(AS_JSON) {
         return Ok(if is_json { json!({ "message": reply.trim_end() }).to_string() } else { reply });
     }

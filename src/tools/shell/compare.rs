@@ -1,8 +1,8 @@
 //! `ringkv database compare`: compares the replicas of each partition, and names the keys that differ.
 
 use super::{Failure, Screen, say, write};
-use ringkv_client::{Answer, Client, ClientError, FromData};
-use ringkv_wire::command::{Command, ErrorCode};
+use ringkv_client::{Answer, Client, FromData};
+use ringkv_wire::command::Command;
 
 /// A node that gives no answer so many times in a row is left out. It may be changing its role.
 const TRIES: u32 = 5;
@@ -17,11 +17,7 @@ struct Tally {
 
 fn ask<T: FromData>(client: &mut Client, words: &[&str]) -> Result<T, Failure> {
     let words: Vec<&[u8]> = ["compare"].iter().chain(words).map(|word| word.as_bytes()).collect();
-    match client.command(Command::Catalog { words: words.into() }) {
-        Ok(Answer::Called(called)) => T::from_data(called.data().map_err(say)?).ok_or_else(|| "the node's answer is no list".to_owned()),
-        Ok(_) | Err(ClientError::Failed { code: ErrorCode::BadRequest, .. }) => Err("this node runs a release before 0.1.15".to_owned()),
-        Err(error) => Err(say(error)),
-    }
+    client.command(Command::Catalog { words: words.into() }).and_then(Answer::to).map_err(say)
 }
 
 /// Prints a line for each difference, and for each replica that is left out. Returns the sums.
@@ -52,7 +48,7 @@ fn compare_partition(
         match &ask::<Vec<String>>(client, &words)?[..] {
             [_] if tries + 1 < TRIES => tries += 1,
             [silent] if nodes.contains(silent) => {
-                let why = "it is down, far behind, or runs a release before 0.1.15";
+                let why = "it is down or far behind";
                 write(out.out, format!("partition {partition}: node {silent} is not compared: {why}\n").as_bytes())?;
                 nodes.retain(|node| node != silent);
             }

@@ -1,4 +1,4 @@
-//! `--json` of the commands whose replies have fields in all releases. Scripts rely on these names: add new ones, and change none.
+//! `--json` of the commands whose replies have fields. Scripts rely on these names: add new ones, and change none.
 
 use ringkv_client::{Client, ClientError, NamespaceInfo};
 use ringkv_conflict::merge::BUILT_IN;

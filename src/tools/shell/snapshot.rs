@@ -5,12 +5,12 @@
 //! 3. Each node gives its snapshot the real name.
 
 use super::{Failure, connect_with, say};
-use ringkv_client::{Answer, Client, ClientConfig, ClientError, Data};
+use ringkv_client::{Answer, Client, ClientConfig, Data};
 use ringkv_config::command::{SnapshotFlags, Target};
 use ringkv_config::exit;
 use ringkv_io::host;
 use ringkv_runtime::node::{PARTIAL_SNAPSHOT, SNAPSHOT_NAMES, is_snapshot_name};
-use ringkv_wire::command::{Command, ErrorCode};
+use ringkv_wire::command::Command;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -36,13 +36,9 @@ fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
 /// Sends words about snapshots, and returns the texts of the answer.
 fn manage(node: &mut Client, words: &[&str]) -> Result<Vec<String>, Failure> {
     let words: Vec<&[u8]> = ["snapshots"].iter().chain(words).map(|word| word.as_bytes()).collect();
-    let items = match node.command(Command::Catalog { words: words.into() }) {
-        Ok(Answer::Called(called)) => match called.data().map_err(say)? {
-            Data::Array(items) => items,
-            item => vec![item],
-        },
-        Ok(_) | Err(ClientError::Failed { code: ErrorCode::BadRequest, .. }) => return Err("it runs a release before 0.1.5".to_owned()),
-        Err(error) => return Err(say(error)),
+    let items = match node.command(Command::Catalog { words: words.into() }).and_then(Answer::to).map_err(say)? {
+        Data::Array(items) => items,
+        item => vec![item],
     };
     Ok(items
         .iter()

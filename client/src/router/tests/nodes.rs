@@ -61,8 +61,8 @@ pub(super) struct Cluster {
     pub chaos: Option<Prng>,
     pub log: Vec<Seen>,
     pub dials: u32,
-    /// The nodes have release 0.1.12.
-    is_new: bool,
+    /// The feature bits of each node.
+    pub features: [u64; NODES],
     links: BTreeMap<LinkId, usize>,
     answers: Vec<(Mono, LinkId, Vec<u8>)>,
 }
@@ -104,7 +104,7 @@ fn commands() -> Vec<u8> {
 
 impl Cluster {
     /// The first two nodes are the seeds.
-    pub(super) fn new(is_new: bool, routing: Routing) -> Cluster {
+    pub(super) fn new(routing: Routing) -> Cluster {
         Cluster {
             router: Router::new(
                 ClientConfig { addresses: vec!["node:1".into(), "node:2".into()], ..ClientConfig::default() },
@@ -125,7 +125,7 @@ impl Cluster {
             chaos: None,
             log: Vec::new(),
             dials: 0,
-            is_new,
+            features: [FEATURE_TTL_COVERS_ALL; NODES],
             links: BTreeMap::new(),
             answers: Vec::new(),
         }
@@ -217,7 +217,7 @@ impl Cluster {
             node_id: node as u64 + 1,
             cluster_id: self.ids[node],
             epoch: 1,
-            features: if self.is_new { FEATURE_ROUTES } else { 0 },
+            features: self.features[node],
             limits: Limits::of_this_build(1000),
             nodes: List::Owned((1..=NODES as u16).map(|port| Node { id: port.into(), host: "node", port, cores: CORES }).collect()),
             owners: List::Owned((0..VNODES).map(|vnode| replicas(vnode)[0] as u16).collect()),
@@ -227,7 +227,6 @@ impl Cluster {
     fn serve(&mut self, link: LinkId, frame: &Frame<'_>) {
         let (node, command) = (self.links[&link], decode_request(frame, frame.body).unwrap().command);
         let call_id = CallId::of(frame.flags, frame.body).unwrap();
-        assert!(self.is_new || call_id.is_none() && !matches!(command, Command::Catalog { .. } | Command::NamespaceCall { .. }));
         let (mut out, mut at) = (Vec::new(), self.now.plus(self.round_trip));
         let mut reply = |reply: Reply<'_>| encode_reply(&mut out, frame.id, &reply);
         match &command {
