@@ -35,6 +35,10 @@ def own_disk() -> Path:
     return data
 
 
+def faketime_library() -> Path | None:
+    return next(Path("/usr").glob("lib*/*/faketime/libfaketimeMT.so.1"), None)
+
+
 def fragile_sites(count: int, has_disks: bool = False, has_clocks: bool = False) -> list[Site]:
     """Sites that allow as many faults as this machine can cause. Without root they are on loopback."""
     try:
@@ -43,7 +47,7 @@ def fragile_sites(count: int, has_disks: bool = False, has_clocks: bool = False)
         sites = [Site(data=own_disk() if has_disks else None, machine=Machine(at + 1)) for at in range(count)]
     except Missing:
         sites = [Site() for _ in range(count)]
-    if has_clocks and (library := next(Path("/usr").glob("lib*/*/faketime/libfaketimeMT.so.1"), None)):
+    if has_clocks and (library := faketime_library()):
         for site in sites:
             (clock := site.data.with_suffix(".clock")).write_text("+0")
             site.prefix += ["env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={clock}", *FAKETIME]

@@ -59,6 +59,8 @@ scripts! {
     fleet_playbooks: "python3 -m tests.packaging.fleet quick", [ROOT, "systemd-nspawn", "ip", "sshd", "sudo", "ansible-playbook"];
     cheated_proofs: "python3 -m tests.faults.verdict", [];
     feed_consumer: "python3 -m tests.faults.feed_consumer", [];
+    stored_by_earlier_releases: "python3 -m tests.faults.stored node cluster regions backup archive", [];
+    stored_cluster_loses_a_node: "python3 -m tests.faults.stored replaced removed", [];
     archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines young_namespace gap switch runbook", [];
     archive_in_s3: "python3 -m tests.faults.archive s3", ["weed"];
     archives_on_bad_days: "python3 -m tests.faults.bad_days set_back rehearsals switches goals differences", [];
