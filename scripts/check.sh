@@ -3,7 +3,7 @@
 #
 #   scripts/check.sh                  the next three steps
 #   scripts/check.sh lint             rustfmt, shellcheck, ruff, mypy and ansible-lint
-#   scripts/check.sh api              the client without the server, the released API, the examples in rustdoc, and `cargo package`
+#   scripts/check.sh api              the client without the server, the examples of its manual and of rustdoc, and `cargo package`
 #   scripts/check.sh tests [NAME...]  clippy, and all tests with all their seeds; or the tests whose names contain a NAME
 #   scripts/check.sh search [SECONDS] fresh seeds of each kind of simulation, for this time in all (600)
 #
@@ -45,7 +45,7 @@ outside() (
 api() {
     local client=(cargo check --quiet --locked -p ringkv --no-default-features --features)
     run "${client[@]}" client
-    run "${client[@]}" tokio --examples --test api
+    run "${client[@]}" tokio --examples
     run outside 1 client/examples/{tour,cache,queue}.rs
     run outside 2 client/examples/*.rs
     run cargo test --quiet --locked --doc
@@ -85,10 +85,10 @@ search() {
     local seconds=${1:-600} kind
     local kinds=("" --cluster "--cluster --upgrades" --conflicts --databases --spread --strict --stress --crowds --clients --archives --regions)
     [[ $seconds =~ ^[1-9][0-9]{0,8}$ ]] || { echo "search takes a number of seconds, not $seconds" >&2 && exit 2; }
-    run cargo build --release --locked || return
+    run cargo build --locked --profile sim --package ringkv-sim || return
     for kind in "${kinds[@]}"; do
         # shellcheck disable=SC2086 # A kind has up to two flags.
-        run "${CARGO_TARGET_DIR:-target}/release/ringkv" sim $kind --seconds $(((seconds - 1) / ${#kinds[@]} + 1))
+        run cargo --quiet sim $kind --seconds $(((seconds - 1) / ${#kinds[@]} + 1))
     done
 }
 

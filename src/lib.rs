@@ -1,7 +1,7 @@
 //! ringkv: a distributed key-value store for Linux with one pinned thread a core.
 //!
 //! This crate has the program. Rust programs that talk to a node use the crate `ringkv-client`, or this one with only the feature `client`
-//! or `tokio`. What those features export keeps working in every later release. The server's modules are internal and hidden.
+//! or `tokio`. A program that follows the client's manual keeps working. All other modules are internal.
 //!
 //! Each folder of `src/` is a crate. `docs/code.md` has their map, and says which file has which feature. In short:
 //!
@@ -38,13 +38,12 @@
 //!
 //! # In a cluster
 //!
-//! From step 4 on, `ringkv_quorum::quorum` hands the command to a coordinator (`cluster::coordinator`, carried out by
-//! `ringkv_quorum::coordinate`). It asks the key's replicas over links between cores (`ringkv_quorum::peers`), and each replica answers
-//! from its engine (`ringkv_quorum::replicate`). A GET at ONE of a key that the node has itself goes on as above. A request to a strict
-//! namespace goes to the leader of its partition instead (`shard::front::strict`).
+//! From step 4 on, `ringkv_quorum::serving::quorum` hands the command to a coordinator (`cluster::coordinator`, carried out by
+//! `ringkv_quorum::serving::coordinate`). It asks the key's replicas over links between cores (`ringkv_quorum::serving::peers`), and each
+//! replica answers from its engine (`ringkv_quorum::serving::replicate`). A GET at ONE of a key that the node has itself goes on as above.
+//! A request to a strict namespace goes to the leader of its partition instead (`shard::front::strict`).
 
 pub use ringkv_base as base;
-pub use ringkv_base::limits;
 pub use ringkv_wire as wire;
 
 #[cfg(feature = "client")]
@@ -55,7 +54,7 @@ pub use {ringkv_client as client, ringkv_tls as tls};
 #[doc(hidden)]
 pub use {
     ringkv_acl as acl, ringkv_cluster as cluster, ringkv_command as command, ringkv_config as config, ringkv_conflict as conflict,
-    ringkv_control as control, ringkv_databases as databases, ringkv_databases as strict, ringkv_engine as engine, ringkv_io as io,
-    ringkv_json as json, ringkv_node as node, ringkv_script as script, ringkv_shard as shard, ringkv_sim as sim,
+    ringkv_control as control, ringkv_databases as databases, ringkv_engine as engine, ringkv_io as io, ringkv_json as json,
+    ringkv_node as node, ringkv_script as script, ringkv_shard as shard,
     ringkv_tools::{archive, backup, config as config_files, export, import, local, probe, shell, verify},
 };

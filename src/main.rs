@@ -5,16 +5,16 @@ use ringkv::backup::{self, Extras};
 use ringkv::base::credential;
 use ringkv::base::drill;
 use ringkv::client::ClientConfig;
-use ringkv::cluster::ring_table::{RingTable, Sketch};
+use ringkv::cluster::placement::ring_table::{RingTable, Sketch};
 use ringkv::config::command::ConfigRun;
 use ringkv::config::{self, Command, exit};
 use ringkv::import::Passwords;
-use ringkv::io::allocator::BySize;
-use ringkv::io::draft::{Draft, read_through};
+use ringkv::io::disk::draft::{Draft, read_through};
+use ringkv::io::disk::trouble::explain_at;
 use ringkv::io::host;
-use ringkv::io::trouble::explain_at;
+use ringkv::io::memory::allocator::BySize;
 use ringkv::local::Screen;
-use ringkv_command::stress::{self, Stress};
+use ringkv_command::db::stress::{self, Stress};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::Duration;
@@ -32,7 +32,7 @@ fn main() {
 fn run() -> i32 {
     // Tests of rolling upgrades let this program play the next one. A release build never does: its folders would claim that version.
     if cfg!(debug_assertions) && std::env::var_os("RINGKV_NEXT_VERSION").is_some() {
-        ringkv::limits::know_next_version();
+        ringkv::base::limits::know_next_version();
     }
     match config::load(std::env::args_os(), &|path| host::read_to_string(path), look) {
         Err(refusal) if refusal.code == exit::CLEAN => {
@@ -74,7 +74,6 @@ fn run() -> i32 {
         Ok(Command::Local(run)) => local(&run),
         Ok(Command::Certs(run)) => ringkv::shell::make_certs(&run, &print).map_or_else(|why| tell(Err(why)), |()| exit::CLEAN),
         Ok(Command::MergeTest(test)) => ringkv::shell::test_merge(&test, &print).map_or_else(|why| tell(Err(why)), |()| exit::CLEAN),
-        Ok(Command::Sim(run)) => ringkv::sim::run(&run, &mut print),
     }
 }
 
@@ -120,7 +119,9 @@ fn serve(config: &config::Config) -> i32 {
     if std::env::var_os(drill::VARIABLE).is_some() {
         drill::allow();
     }
-    if let Some(seed) = std::env::var_os(stress::VARIABLE).filter(|seed| !seed.is_empty()) {
+    if cfg!(debug_assertions)
+        && let Some(seed) = std::env::var_os(stress::VARIABLE).filter(|seed| !seed.is_empty())
+    {
         let Some(seed) = seed.to_str().and_then(|seed| seed.trim().parse().ok()) else {
             complain(&format!("{} must be a whole number", stress::VARIABLE));
             return exit::CONFIG;

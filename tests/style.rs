@@ -336,12 +336,11 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 fn the_code_keeps_to_its_style() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
-    for folder in ["src", "client/src", "client/python/src", "bench/src", "bench/clients/src", "bench/benches", "loadgen/src", "tests"] {
+    let bench = ["bench/src", "bench/clients/src", "bench/benches", "bench/examples"];
+    for folder in ["src", "client/src", "client/python/src", "loadgen/src", "tests"].into_iter().chain(bench) {
         sources(&root.join(folder), &mut files);
     }
     assert!(files.len() > 20, "the sources should lie around {}", root.display());
-    // A script writes this one.
-    files.retain(|file| !file.ends_with("tests/api/released.rs"));
     files.sort();
     let mut found = Vec::new();
     for file in &files {
@@ -422,6 +421,25 @@ fn the_redis_port_does_not_name_replication() {
         let text = std::fs::read_to_string(&file).unwrap();
         for word in ["journal", "::raft", "has_lease", "ringkv_quorum"] {
             assert!(!text.contains(word), "{} names {word}", file.display());
+        }
+    }
+}
+
+/// The compiler drops a planted bug from a release build only behind `Planted::is_in` or `Io::planted`.
+#[test]
+fn a_node_compares_no_stored_planted_bug() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    assert!(files.len() > 20);
+    for file in files {
+        let path = file.strip_prefix(&root).unwrap().display().to_string();
+        if ["sim", "test", "checker"].iter().any(|word| path.contains(word)) {
+            continue;
+        }
+        let text = std::fs::read_to_string(&file).unwrap().replace("planted == Some(self)", "").replace("is_planted", "");
+        for words in ["planted == Some(", "planted != Some(", "planted, Some(", "planted {\n"] {
+            assert!(!text.contains(words), "src/{path} has {words:?}; use Planted::is_in");
         }
     }
 }

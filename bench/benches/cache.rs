@@ -3,10 +3,10 @@
 use bench::Suite;
 use ringkv::base::prng::Prng;
 use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
-use ringkv::engine::block::BlockKey;
-use ringkv::engine::cache::{Cache, CacheValue};
-use ringkv::engine::cell_cache::CellCache;
 use ringkv::engine::format::{place_namespace_token, put_cell, put_place};
+use ringkv::engine::memory::cache::{Cache, CacheValue};
+use ringkv::engine::memory::cell_cache::CellCache;
+use ringkv::engine::table::block::BlockKey;
 use std::hint::black_box;
 use std::rc::Rc;
 

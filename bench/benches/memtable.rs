@@ -4,7 +4,7 @@ use bench::Suite;
 use ringkv::base::prng::Prng;
 use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
 use ringkv::engine::format::put_place;
-use ringkv::engine::memtable::{CHUNK_BYTES, Memtable, MemtableConfig};
+use ringkv::engine::memory::memtable::{CHUNK_BYTES, Memtable, MemtableConfig};
 use std::hint::black_box;
 
 const KEYS: u64 = 200_000;

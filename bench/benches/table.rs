@@ -3,12 +3,12 @@
 use bench::Suite;
 use ringkv::base::prng::Prng;
 use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
-use ringkv::engine::filter::{Filter, prefix_hash};
 use ringkv::engine::format::block::{BlockBuilder, BlockCursor, BlockView};
 use ringkv::engine::format::lz4::{Packer, unpack};
 use ringkv::engine::format::table::unseal;
 use ringkv::engine::format::table_index::{IndexBuilder, TableIndex, separator};
 use ringkv::engine::format::{put_cell, put_place};
+use ringkv::engine::table::filter::{Filter, prefix_hash};
 use std::hint::black_box;
 
 /// Places rise, as in a table.

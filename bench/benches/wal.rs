@@ -1,6 +1,7 @@
 //! The bytes of the log: a put as a batch record, a group laid out in checksummed blocks, both read back as a recovery does.
 
 use bench::Suite;
+use ringkv::base::limits::BLOCK_BYTES;
 use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
 use ringkv::engine::format::Identity;
 use ringkv::engine::format::put_place;
@@ -8,7 +9,6 @@ use ringkv::engine::format::wal::{
     GroupHead, LogRecord, SegmentSeed, block_payload, blocks_of, fill_group, parse_block, parse_payload, parse_record, put_batch_cell,
     put_framed, start_batch, start_payload,
 };
-use ringkv::limits::BLOCK_BYTES;
 use std::hint::black_box;
 
 /// Puts in a group.

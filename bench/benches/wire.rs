@@ -1,8 +1,8 @@
 //! Frames, requests and answers of the native protocol, encoded and decoded as a server and a client do it.
 
 use bench::Suite;
+use ringkv::base::limits::FRAME_BYTES_MAX;
 use ringkv::base::record::Version;
-use ringkv::limits::FRAME_BYTES_MAX;
 use ringkv::wire::command::{Command, Condition, LevelsAsked, Put, Reply, Request, Value, WriteOptions};
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{decode_reply, decode_request, encode_reply, encode_request, value_frame_ends};

@@ -12,7 +12,7 @@ import subprocess
 import threading
 import time
 
-from tests.harness.processes import CPUS, built, scope
+from tests.harness.processes import CPUS, ROOT, TARGET, built, scope
 from tests.ringkv_client import encode
 
 from .loadgen import answered, closed, keys_of, load, put_all, requests, start_load
@@ -323,8 +323,9 @@ def slow_reader():
 
 def sim():
     seeds = scaled(200, 5)
+    subprocess.run(["cargo", "build", "--locked", "--quiet", "--profile", "sim", "--package", "ringkv-sim"], cwd=ROOT, check=True)
     before = children_seconds()
-    done = subprocess.run([built(), "sim", "--seeds", str(seeds)], capture_output=True, text=True, timeout=1800)
+    done = subprocess.run([TARGET / "sim/ringkv-sim", "--seeds", str(seeds)], capture_output=True, text=True, timeout=1800)
     seconds = children_seconds() - before
     found = re.search(r"(\d+) commands", done.stdout)
     result("sim", "%d seeds: exit code" % seeds, "0", str(done.returncode), done.returncode == 0)

@@ -41,8 +41,8 @@ impl KeyNames {
         if sizes.bytes_min < digits {
             return Err(format!("--key-size {sizes} is too short: {keys} keys need {digits} digits"));
         }
-        if sizes.bytes_max > ringkv::limits::KEY_BYTES_MAX {
-            return Err(format!("--key-size {sizes} is over the longest key, {}", ringkv::limits::KEY_BYTES_MAX));
+        if sizes.bytes_max > ringkv::base::limits::KEY_BYTES_MAX {
+            return Err(format!("--key-size {sizes} is over the longest key, {}", ringkv::base::limits::KEY_BYTES_MAX));
         }
         let name = vec![b'0'; sizes.bytes_max];
         let mut names =

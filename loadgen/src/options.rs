@@ -383,8 +383,8 @@ impl Options {
         if self.requests == Some(0) {
             return Err("--requests must be at least 1".into());
         }
-        if self.value.bytes_max > ringkv::limits::VALUE_BYTES_MAX {
-            return Err(format!("--value {} is over the largest value, {}", self.value.bytes_max, ringkv::limits::VALUE_BYTES_MAX));
+        if self.value.bytes_max > ringkv::base::limits::VALUE_BYTES_MAX {
+            return Err(format!("--value {} is over the largest value, {}", self.value.bytes_max, ringkv::base::limits::VALUE_BYTES_MAX));
         }
         if self.check && self.value.bytes_min < crate::value::HEADER_BYTES {
             return Err(format!("--check needs --value {} or more: a value must prove itself", crate::value::HEADER_BYTES));

@@ -1,7 +1,7 @@
 //! What rules need to know of each command, worked out once.
 
+use ringkv_command::table::words::{WORDS, named};
 use ringkv_command::table::{CommandSpec, Flag, TABLE};
-use ringkv_command::words::{WORDS, named};
 use std::sync::LazyLock;
 
 /// What a command does to a key, as bits. A command may need neither, as STRLEN does: then any pattern of the key will do.

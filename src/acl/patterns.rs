@@ -1,7 +1,7 @@
 //! The key patterns of a selector. They hang in a tree by the text that they begin with, so a key meets only those that can fit it.
 
 use super::commands::{READ, WRITE};
-use ringkv_command::glob::fits;
+use ringkv_command::keys::glob::fits;
 
 #[derive(Clone, Debug, Default)]
 struct Node {

@@ -3,8 +3,8 @@
 //! A command that gets a `Db` reaches only the keys that it names. Every other one has a row here, or the crate does not compile.
 
 use super::commands::{READ, WRITE, number_of};
+use ringkv_command::table::words::WORDS;
 use ringkv_command::table::{CommandSpec, How, Server, TABLE};
-use ringkv_command::words::WORDS;
 use ringkv_wire::resp::Args;
 
 /// The databases and namespaces that an operation reaches.

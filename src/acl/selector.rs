@@ -4,9 +4,9 @@ use super::commands::{self, CATEGORIES, FACTS, READ, WRITE, access_of, number_of
 use super::patterns::Patterns;
 use super::rights::{self, Keys, Places, Right};
 use ringkv_base::limits::DATABASES;
-use ringkv_command::glob::fits;
+use ringkv_command::keys::glob::fits;
+use ringkv_command::table::words::named;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
-use ringkv_command::words::named;
 use ringkv_wire::resp::Args;
 
 pub(super) const SYNTAX: &str = "Syntax error";
@@ -282,7 +282,8 @@ impl Selector {
 
 /// Reads a list such as `0,3`.
 fn names_all_databases(list: &[u8]) -> Result<bool, &'static str> {
-    let numbers = list.split(|byte| *byte == b',').map(ringkv_command::stream::number).collect::<Option<Vec<u64>>>().ok_or(SYNTAX)?;
+    let numbers =
+        list.split(|byte| *byte == b',').map(ringkv_command::streams::stream::number).collect::<Option<Vec<u64>>>().ok_or(SYNTAX)?;
     Ok((0..DATABASES).all(|number| numbers.contains(&number.into())))
 }
 

@@ -6,8 +6,8 @@ use super::selector::AclRequest;
 use super::table::UserTable;
 use super::user::{User, words_of};
 use ringkv_base::prng::Prng;
-use ringkv_command::glob::fits;
-use ringkv_command::words::row_of;
+use ringkv_command::keys::glob::fits;
+use ringkv_command::table::words::row_of;
 use ringkv_wire::resp::OwnedArgs;
 
 fn user(rules: &str) -> Result<User, String> {

@@ -25,7 +25,7 @@ fn rate_of(text: &[u8], units: Units) -> Result<u64, &'static str> {
     }
     let (digits, unit) = text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count());
     let (factor, _) = units.iter().find(|(_, names)| names.iter().any(|name| name.as_bytes() == unit)).ok_or(BAD_RATE)?;
-    ringkv_command::stream::number(digits).and_then(|number| number.checked_mul(*factor)).filter(|rate| *rate > 0).ok_or(BAD_RATE)
+    ringkv_command::streams::stream::number(digits).and_then(|number| number.checked_mul(*factor)).filter(|rate| *rate > 0).ok_or(BAD_RATE)
 }
 
 /// SHA-256 in hexadecimal digits, as Redis keeps a password.

@@ -1,5 +1,5 @@
 //! The foundation of ringkv: time, random numbers, the record model, checksums, maps, byte codecs and limits. It imports no other crate of
-//! the project. Programs reach it as `ringkv::base`, and its public items keep working in every later release.
+//! the project. It is internal to ringkv and has no stable API.
 //!
 //! The main types, in the order in which a write meets them:
 //!

@@ -209,24 +209,14 @@ impl Report {
 
     /// Prometheus' text: families by name, samples in the order they came. Times are in seconds there, whose names elsewhere end in `_ms`.
     pub fn prometheus(&self) -> String {
-        self.exposition(|name| name.strip_suffix("_ms").map_or((name.to_owned(), 1.0), |name| (format!("{name}_seconds"), 0.001)))
-    }
-
-    /// The same of the times in milliseconds, under the names that they had there before.
-    pub fn prometheus_ms(&self) -> String {
-        let samples = self.samples.iter().filter(|sample| sample.meaning.name.ends_with("_ms")).cloned().collect();
-        Report { samples }.exposition(|name| (name.to_owned(), 1.0))
-    }
-
-    /// `spelled` says under which name a family goes, and by what its values are multiplied.
-    fn exposition(&self, spelled: impl Fn(&str) -> (String, f64)) -> String {
         let mut families: BTreeMap<&str, Vec<&Sample>> = BTreeMap::new();
         for sample in &self.samples {
             families.entry(sample.meaning.name).or_default().push(sample);
         }
         let mut out = String::with_capacity(self.samples.len() * 64);
         for (name, samples) in families {
-            let (meaning, (name, factor)) = (samples[0].meaning, spelled(name));
+            let meaning = samples[0].meaning;
+            let (name, factor) = name.strip_suffix("_ms").map_or((name.to_owned(), 1.0), |name| (format!("{name}_seconds"), 0.001));
             let _ = writeln!(out, "# HELP {PREFIX}{name} {}", escape(meaning.help, false));
             let _ = writeln!(out, "# TYPE {PREFIX}{name} {}", type_name(meaning.kind));
             for sample in samples {
@@ -424,7 +414,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|other| other == line), "{line} in {text}");
         }
-        assert!(report.prometheus_ms().ends_with("ringkv_age_ms 1500\n") && report.info().contains("took_seconds.command=put.p99:inf"));
+        assert!(report.info().contains("took_seconds.command=put.p99:inf"));
         let all = report.merged("took_seconds");
         assert_eq!([0.5, 0.95, 1.0].map(|share| all.quantile(share)), [Some(0.001), Some(0.01), Some(f64::INFINITY)]);
         assert_eq!((all.since(&buckets([90, 0, 0])).count(), all.since(&all).quantile(0.5)), (10, None));

@@ -246,9 +246,6 @@ pub struct Expiry {
     pub deadline_ms: WallMs,
 }
 
-/// The former name of [`Record`]. Programs use it.
-pub use Record as Cell;
-
 /// What one place stores: a version, a body and a deadline. It borrows its bytes. The manual calls a stored record a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {

@@ -113,6 +113,12 @@ pub enum Planted {
 }
 
 impl Planted {
+    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
+    #[inline(always)]
+    pub fn is_in(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
+
     pub const ALL: &[Planted] = &[
         Planted::PutRestamps,
         Planted::DupIsSuperseded,
@@ -490,7 +496,7 @@ impl Roster {
 
     fn need(&self, level: Level, access: Access, planted: Option<Planted>) -> Need {
         const ANY: [u16; PARTY_MAX] = [0; PARTY_MAX];
-        let pending = if planted == Some(Planted::PendingNotInQuorum) { 0 } else { self.pending.len() };
+        let pending = if Planted::PendingNotInQuorum.is_in(planted) { 0 } else { self.pending.len() };
         let group = (pending > 0).then(|| &ANY[..pending]);
         Replicas { owners: &ANY[..self.owners.len()], pending: group }.need(level, access)
     }
@@ -499,7 +505,7 @@ impl Roster {
     fn need_clocks(&self, levels: Levels, planted: Option<Planted>) -> Need {
         let need = |level| self.need(level, Access::Write, planted);
         let (read, write) = (need(levels.read), need(levels.write));
-        if planted == Some(Planted::ClocksNotAsked) || read.owners + write.owners <= self.owners.len() {
+        if Planted::ClocksNotAsked.is_in(planted) || read.owners + write.owners <= self.owners.len() {
             return Need::default();
         }
         let pending = if write.pending == 0 { 0 } else { read.pending.max(majority(self.pending.len())) };
@@ -524,7 +530,7 @@ impl Roster {
 /// Fetches the topology if an answer has a newer epoch. An older epoch needs nothing: a replica that served the request is behind only on
 /// other vnodes, and gossip updates it.
 fn look_at_epoch(turn: &mut Turn<'_>, roster: &Roster, from: From, planted: Option<Planted>) {
-    if from.epoch > roster.epoch && planted != Some(Planted::OldEpochObeyed) {
+    if from.epoch > roster.epoch && !Planted::OldEpochObeyed.is_in(planted) {
         turn.out.push(Effect::FetchTopology { node: from.node, epoch: from.epoch });
     }
 }

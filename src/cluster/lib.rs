@@ -21,22 +21,14 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-mod checks;
+pub mod checks;
 pub mod coordinator;
 pub mod gossip;
 pub mod groups;
-mod liveness;
-mod placement;
+pub mod liveness;
+pub mod placement;
 pub mod quorum;
 pub mod raft;
 pub mod repair;
 pub mod replica;
 pub mod topology;
-
-// Other crates name these modules without their folder.
-pub use checks::{fuzz, linearize};
-pub use groups::{databases, lease, stopping};
-pub use liveness::{detector, pulse, registry};
-pub use placement::ring_table;
-pub use repair::{catch_up, forget, hints, merkle, plan as repair_plan};
-pub use topology::{codec as topology_codec, decide, founding, majorities, plan, takeover, words};

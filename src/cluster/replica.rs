@@ -149,7 +149,7 @@ impl Replica<'_> {
         match held.filter(|held| held.has(cell)) {
             Some(held) => {
                 let same = held.version == cell.version && held.expiry == cell.expiry.version;
-                let seq = if self.planted == Some(Planted::AckBeforeSync) { 0 } else { held.seq };
+                let seq = if Planted::AckBeforeSync.is_in(self.planted) { 0 } else { held.seq };
                 (Act::AnswerWhenDurable { seq, holds: if same { Holds::Same } else { Holds::Newer } }, None)
             }
             None if fence == Fence::UnlessHeld => refuse(Refusal::Fenced, None),
@@ -190,7 +190,7 @@ impl Replica<'_> {
         let epoch = self.topology.epoch();
         let vnode = vnode_of(token, self.topology.vnodes());
         match self.topology.standing(vnode, head.epoch) {
-            Standing::Stale if self.planted != Some(Planted::OldEpochObeyed) => return Err(Refusal::EpochOld { epoch }),
+            Standing::Stale if !Planted::OldEpochObeyed.is_in(self.planted) => return Err(Refusal::EpochOld { epoch }),
             Standing::Ahead => return Err(Refusal::Behind { epoch }),
             _ => {}
         }
@@ -199,7 +199,7 @@ impl Replica<'_> {
         if head.deadline_ms == 0 {
             return Err(Refusal::DeadlinePassed);
         }
-        if !is_mine && self.planted != Some(Planted::OldEpochObeyed) {
+        if !is_mine && !Planted::OldEpochObeyed.is_in(self.planted) {
             return Err(Refusal::NotReplica);
         }
         if !self.votes {

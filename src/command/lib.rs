@@ -24,7 +24,7 @@ pub mod blocking;
 mod bloom;
 pub mod db;
 pub mod effects;
-mod hashes;
+pub mod hashes;
 mod json;
 pub mod keys;
 pub mod lists;
@@ -35,22 +35,12 @@ pub mod rdb;
 pub mod server;
 mod sets;
 pub mod sorted_sets;
-mod storage;
+pub mod storage;
 pub mod streams;
 pub mod strings;
 pub mod table;
 #[cfg(test)]
 mod tests;
-
-// Other crates name these modules without their folder.
-pub use db::{current, quota, stress};
-pub use hashes::field_expiry;
-pub use keys::{audit, describe, dump, expiry, glob, scan};
-pub use sorted_sets::{lift, rank_indexes};
-pub use storage::{ahead, ends, members, nodes, small, tree};
-pub use streams::stream;
-pub use strings::window;
-pub use table::{docs, key_groups, words};
 
 pub use storage::collection::roots_of;
 

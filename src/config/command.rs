@@ -1,4 +1,4 @@
-//! The command line: without a word it serves; with one it is the shell client, the verifier or the simulator.
+//! The command line: without a word it serves; with one it is the shell client or another tool.
 
 use super::CertsRun;
 use super::conflicts::{Conflicts, MergeTest, MergeVerb};
@@ -78,7 +78,6 @@ pub enum Command {
     },
     /// Draw the placement of a cluster that need not exist.
     Ring(RingRun),
-    Sim(SimRun),
     /// Run a cluster of processes on this machine.
     Local(LocalRun),
     /// Try a merge function on examples.
@@ -123,7 +122,7 @@ pub use check::{ConfigRun, check};
 pub use export::ExportRun;
 pub use feed::{CopyFlags, FeedRun, FeedTask};
 pub use from_redis::{Converted, Files, convert};
-pub use mirror::{FollowFlags, MirrorRun, MirrorTask, SourceFlags};
+pub use mirror::{CatalogFlags, FollowFlags, MirrorRun, MirrorTask, SourceFlags};
 pub use region::{OtherLogin, PARTS_MAX, RegionRun, RegionTask};
 
 /// One request of the shell client and the node it goes to.
@@ -294,75 +293,6 @@ pub struct RingRun {
 
 fn core_count() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1..=CORES_MAX as i64)
-}
-
-/// A run of the simulator.
-#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
-pub struct SimRun {
-    /// Run this one seed, and say what happened
-    #[arg(long, value_name = "N", conflicts_with = "seeds")]
-    pub seed: Option<u64>,
-    /// Run this many seeds, from 1
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub seeds: Option<u64>,
-    /// Run fresh seeds for this time. The clock picks the first one, unless --first names it
-    #[arg(long, value_name = "N", conflicts_with_all = ["seed", "seeds"], value_parser = clap::value_parser!(u64).range(1..))]
-    pub seconds: Option<u64>,
-    /// Plant this bug; the run passes when it is found
-    #[arg(long, value_name = "NAME")]
-    pub planted: Option<String>,
-    /// A cluster of nodes instead of one node
-    #[arg(long)]
-    pub cluster: bool,
-    /// The databases of a cluster, with Redis clients
-    #[arg(long, conflicts_with_all = ["cluster", "cores"])]
-    pub databases: bool,
-    /// A cluster whose clients write siblings, sets and counters on both sides of partitions
-    #[arg(long, conflicts_with_all = ["cluster", "databases"])]
-    pub conflicts: bool,
-    /// A cluster with a strict namespace, and native clients
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts"])]
-    pub strict: bool,
-    /// A cluster whose databases are spread over its nodes
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict"])]
-    pub spread: bool,
-    /// All Redis commands on nodes and clusters that are short of memory, compared with a plain map
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread"])]
-    pub stress: bool,
-    /// Hundreds of slow, frozen, blocked and large clients, which must not harm each other
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress"])]
-    pub crowds: bool,
-    /// Programs on the native clients: pipelines, cancelled waits, and other clusters at their addresses
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "feed"])]
-    pub clients: bool,
-    /// An archive, a mirror and a consumer, with disks that are set back, wrong clocks, and an operator who rehearses
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients"])]
-    pub archives: bool,
-    /// Two or three linked regions that all take writes, with cuts of days
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients"])]
-    #[arg(conflicts_with_all = ["archives", "feed"])]
-    pub regions: bool,
-    /// Turn the change feed on in every seed, and replay it into a cluster of another shape [default: the seed decides]
-    #[arg(long, conflicts_with_all = ["cluster", "conflicts", "crowds", "planted"])]
-    pub feed: bool,
-    /// Programs of two versions in the cluster, upgraded under way
-    #[arg(long, requires = "cluster")]
-    pub upgrades: bool,
-    /// Begin with this seed instead of 1
-    #[arg(long, value_name = "N", conflicts_with = "seed")]
-    pub first: Option<u64>,
-    /// Seeds that run at once, a thread each [default: one for each CPU]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
-    pub jobs: Option<u16>,
-    /// Shards of each simulated node [default: the seed decides]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
-    pub cores: Option<u16>,
-    /// Client commands of each seed
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub commands: Option<u64>,
-    /// Groups of faults that do not happen, behind commas
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    pub without: Vec<String>,
 }
 
 /// The first look: either all is said, or a node's settings await the file.
@@ -628,8 +558,6 @@ enum Verb {
     Ring(RingRun),
     /// Make a CA and certificates for the nodes of a cluster
     Certs(CertsRun),
-    /// Run the simulator
-    Sim(SimRun),
     /// Run a cluster of processes on this machine until Ctrl-C
     Local(LocalRun),
     /// Print a completion script for a shell, as in `source <(ringkv completion bash)`
@@ -788,6 +716,9 @@ fn ttl_or_never(text: &str) -> Result<Duration, String> {
 
 pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, Refusal> {
     let args = behind_word(args.into_iter().collect());
+    if args.get(1).is_some_and(|word| word == "sim") {
+        return Err(Refusal::config("the simulator is a separate program: run `cargo sim` in a clone of the source, with the same flags"));
+    }
     let matches = help::grouped().try_get_matches_from(&args);
     let line = matches.and_then(|mut matches| Line::from_arg_matches_mut(&mut matches)).map_err(|error| refusal(error, &args))?;
     let Some(verb) = line.verb else {
@@ -821,7 +752,6 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Region(flags) => return Ok(Parsed::Done(Command::Region(flags.resolve()?))),
         Verb::Config(run) => return Ok(Parsed::Done(Command::Config(run))),
         Verb::Certs(run) => return Ok(Parsed::Done(Command::Certs(run))),
-        Verb::Sim(run) => return Ok(Parsed::Done(Command::Sim(run))),
         Verb::Local(run) => return Ok(Parsed::Done(Command::Local(run))),
         Verb::Merge { verb: MergeVerb::Test(test) } => return Ok(Parsed::Done(Command::MergeTest(test))),
         Verb::Merge { verb: MergeVerb::List(target) } => (target.split(&mut json), Word::Conflicts(Conflicts::Functions)),

@@ -9,7 +9,6 @@ const NUMBERS: &[&str] = &[
     "port",
     "admin-port",
     "spin-us",
-    "rest-us",
     "idle-seconds",
     "vnodes",
     "node-id",

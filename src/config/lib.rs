@@ -24,7 +24,7 @@ mod target;
 
 pub use announce::Announce;
 pub use cluster::{ClusterConfig, Founder, HostPort};
-pub use command::{Client, Command, ImportRun, Input, Inspect, KeyForm, LocalRun, Namespaces, RingRun, SimRun, Target, Whole, Word};
+pub use command::{Client, Command, ImportRun, Input, Inspect, KeyForm, LocalRun, Namespaces, RingRun, Target, Whole, Word};
 pub use conflicts::{Conflicts, MergeTest};
 pub use cores::spell;
 pub use own_address::Network;
@@ -36,8 +36,8 @@ pub use security::{Access, AdminLogin, CertsRun, Security};
 
 use parse::{Size, size};
 use ringkv_base::limits::{DATABASES, VNODES_DEFAULT};
-use ringkv_io::trouble::explain_at;
-use ringkv_io::unix::UnixSocket;
+use ringkv_io::disk::trouble::explain_at;
+use ringkv_io::net::unix::UnixSocket;
 use ringkv_io::{IpAddr, SocketAddr};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -211,9 +211,6 @@ struct Settings {
     /// Microseconds that an idle data core looks for work before it sleeps [default: 0]
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub spin_us: Option<u64>,
-    /// Has no effect
-    #[arg(long, value_name = "N", help_heading = NODE)]
-    pub rest_us: Option<u64>,
     /// I/O driver: uring, epoll, or auto, which prefers uring [default: auto]
     #[arg(long, value_name = "WHAT", help_heading = NODE)]
     pub io: Option<String>,
@@ -421,7 +418,6 @@ impl Settings {
             strict_memory: self.strict_memory.or(under.strict_memory),
             quiet: self.quiet.or(under.quiet),
             spin_us: self.spin_us.or(under.spin_us),
-            rest_us: self.rest_us.or(under.rest_us),
             idle_seconds: self.idle_seconds.or(under.idle_seconds),
             io: self.io.or(under.io),
             vnodes: self.vnodes.or(under.vnodes),

@@ -5,7 +5,7 @@ use super::{Durability, MEMORY_BYTES_MIN_PER_CORE, Ports, Refusal, Settings, che
 use ringkv_base::events;
 use ringkv_base::eviction::Policy;
 use ringkv_base::limits::DATABASES;
-use ringkv_io::unix::UnixSocket;
+use ringkv_io::net::unix::UnixSocket;
 use ringkv_io::{IpAddr, SocketAddr};
 use ringkv_wire::command::Compression;
 

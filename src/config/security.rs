@@ -3,7 +3,7 @@
 use super::command::path;
 use super::{Refusal, Settings};
 use clap::Args;
-use ringkv_io::tls::Plain;
+use ringkv_io::net::tls::Plain;
 use std::path::PathBuf;
 
 /// When the admin port asks for a login.

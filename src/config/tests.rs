@@ -123,6 +123,9 @@ fn a_refusal_is_one_sentence_that_names_the_key() {
         ("set a b", "", "ringkv put"),
         ("stauts", "", "stauts"),
         ("--prot 7000", "", "--port"),
+        ("--rest-us 1", "", "--rest-us"),
+        ("--config f", "rest-us = 1", "rest-us"),
+        ("mirror verify 127.0.0.1:1 --no-users", "", "--no-users"),
         ("--config f", "data = \"d\"\nport = \"x\"", "line 2: `port"),
         ("--config f", "port = ", "port"),
         ("--config f", "port = 1\nport = 2", "port"),
@@ -153,7 +156,7 @@ fn a_refusal_is_one_sentence_that_names_the_key() {
         ("put k v --if-absent --if-present", "", "--if-present"),
         ("put k v --ttl 0", "", "--ttl"),
         ("get k --if-absent", "", "--if-absent"),
-        ("sim --seed 1 --seeds 2", "", "--seeds"),
+        ("sim --seed 1", "", "`cargo sim`"),
         ("ring --nodes 0", "", "--nodes"),
         ("ring --cores 4 --mixed 4,8", "", "--mixed"),
         ("ring --mixed 4,0", "", "--mixed"),
@@ -338,8 +341,6 @@ fn the_shell_clients_words_are_understood() {
     assert_eq!(run("ring --nodes 20 --cores 16", &[]), Ok(Command::Ring(ring.clone())));
     let ring = RingRun { mixed: vec![4, 8], racks: 2, json: true, ..ring };
     assert_eq!(run("ring --nodes 20 --mixed 4,8 --racks 2 --json", &[]), Ok(Command::Ring(ring)));
-    let sim = SimRun { seeds: Some(50), ..SimRun::default() };
-    assert_eq!(run("sim --seeds 50", &[]), Ok(Command::Sim(sim)));
 }
 
 #[test]

@@ -25,6 +25,14 @@ pub enum Planted {
     RemoveTakesUnseen,
 }
 
+impl Planted {
+    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
+    #[inline(always)]
+    pub(crate) fn is_in(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
+}
+
 /// Why a command has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EditError {
@@ -130,7 +138,7 @@ impl<'a> Edit<'a> {
     /// Adds entries in place of the writes that `read` covers. Others stay beside them.
     pub(super) fn write(&mut self, name: ItemName, read: &[Replaced], entries: &[Entry<'_>]) -> Result<(), EditError> {
         let mut share = self.state.item(&name).kept(self.writer.replica, self.horizon());
-        let reused = share.entries.last().map(|last| last.dot).filter(|_| self.writer.planted == Some(Planted::DotUsedTwice));
+        let reused = share.entries.last().map(|last| last.dot).filter(|_| Planted::DotUsedTwice.is_in(self.writer.planted));
         for replaced in read {
             match replaced.replica == self.writer.replica {
                 true => share.entries.retain(|entry| entry.dot > replaced.up_to),
@@ -139,7 +147,7 @@ impl<'a> Edit<'a> {
         }
         // A repeated put adds no sibling.
         share.entries.retain(|old| entries.iter().all(|new| new.payload != old.payload));
-        if self.writer.planted == Some(Planted::PlainVersionVectors) {
+        if Planted::PlainVersionVectors.is_in(self.writer.planted) {
             share.entries.clear();
         }
         share.entries.extend(entries.iter().map(|entry| Entry { dot: reused.unwrap_or(entry.dot), ..*entry }));
@@ -176,7 +184,7 @@ impl<'a> Edit<'a> {
     /// Removes all that is known of an item. It does so again where that is removed already, since other replicas may not know.
     pub(super) fn remove(&mut self, name: ItemName) -> Result<(), EditError> {
         let mut seen = self.state.item(&name).seen();
-        if self.writer.planted == Some(Planted::RemoveTakesUnseen) {
+        if Planted::RemoveTakesUnseen.is_in(self.writer.planted) {
             let all = self.state.range(&WHOLE).flat_map(|(_, packed)| &packed.shares);
             seen = all.map(|(replica, ..)| Replaced { replica: *replica, up_to: self.writer.version.hlc(), total: 0 }).collect();
         }

@@ -9,7 +9,7 @@ use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{RF_MAX, SIBLINGS_MAX};
 use ringkv_base::time::WallMs;
-use ringkv_command::scan::cursor_of;
+use ringkv_command::keys::scan::cursor_of;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeSet;
 

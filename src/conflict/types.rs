@@ -7,7 +7,7 @@ use super::share::Payload;
 use super::state::{ItemName, Sort};
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_command::db::SYNTAX;
-use ringkv_command::scan::{self, ScanOptions};
+use ringkv_command::keys::scan::{self, ScanOptions};
 use ringkv_command::strings::integer;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 

@@ -13,7 +13,7 @@ use hyper::header::{
 };
 use hyper::{Method, Request, Response, StatusCode, server::conn::http1, service::service_fn};
 use ringkv_io::SocketAddr;
-use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
+use ringkv_io::net::tls::{NodeTls, PLAIN_REFUSED};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
@@ -84,10 +84,6 @@ fn answer(request: &Request<Incoming>, source: &dyn Source, sight: Sight) -> Res
     }
     match request.uri().path() {
         "/" => text(StatusCode::OK, page::HTML, overview::html(&source.overview(sight), request.uri().query() == Some("all"))),
-        // Names that this version has changed.
-        "/metrics" if request.uri().query() == Some("names=old") => {
-            text(StatusCode::OK, page::PROMETHEUS, source.metrics() + &source.former_metrics())
-        }
         "/metrics" => text(StatusCode::OK, page::PROMETHEUS, source.metrics()),
         "/health" if request.uri().query() == Some("without=databases") => verdict(source.health_without_databases(), &[]),
         "/health" => verdict(source.health(), &source.outages()),

@@ -14,7 +14,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::{Address, State};
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::gossip::{Config, Counters, Effect, Gossip, Me, Now, Timing};
-use ringkv_cluster::registry::{Member, MemberRegistry, Members, NewerTopology};
+use ringkv_cluster::liveness::registry::{Member, MemberRegistry, Members, NewerTopology};
 use ringkv_io::{SocketAddr, host};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,5 +1,5 @@
 //! The control core of a node: one thread that serves the admin port and, in a cluster, runs gossip. It never touches data, and shares only
-//! `ringkv_cluster::registry` with the shards.
+//! `ringkv_cluster::liveness::registry` with the shards.
 //!
 //! A node implements [`Source`], which supplies the metrics, the health and the overview page. It puts that into a [`ControlConfig`], in a
 //! cluster together with a [`gossip::GossipSetup`], and calls [`start`]. The returned [`ControlHandle`] has the bound addresses, and its
@@ -29,14 +29,14 @@ use gossip::GossipSetup;
 use gossip::on_thread::GossipThread;
 use overview::Overview;
 use ringkv_io::SocketAddr;
-use ringkv_io::admin::{BoundListener, ListenerGuard, give_way};
+use ringkv_io::disk::trouble::explain;
+use ringkv_io::driver::epoll::{EpollConfig, EpollDriver};
 use ringkv_io::driver::{Backend, Driver};
-use ringkv_io::epoll::{EpollConfig, EpollDriver};
 use ringkv_io::executor::Executor;
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::host::{Thread, pin_to_cpu, spawn_thread};
-use ringkv_io::paired::Pair;
-use ringkv_io::trouble::explain;
-use ringkv_io::wakers::Wakers;
+use ringkv_io::net::admin::{BoundListener, ListenerGuard, give_way};
+use ringkv_io::net::paired::Pair;
 use signal::Signal;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -71,10 +71,6 @@ pub trait Source {
     }
     /// `name:value`, one a line.
     fn info(&self) -> String;
-    /// What `metrics` had under other names before.
-    fn former_metrics(&self) -> String {
-        String::new()
-    }
     /// What somebody may see who has given this name and password, or none. Anybody may ask for `health`.
     fn admits(&self, _from: SocketAddr, _login: Option<(&[u8], &[u8])>) -> Option<Sight> {
         Some(Sight::KeyNames)

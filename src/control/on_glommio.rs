@@ -4,7 +4,7 @@ use super::admin::{ACCEPT_PAUSE, CONNECTIONS_MAX, First, Shown, first, talk};
 use super::signal::Signal;
 use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::sleep;
-use ringkv_io::admin::BoundListener;
+use ringkv_io::net::admin::BoundListener;
 use std::cell::Cell;
 use std::pin::{Pin, pin};
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! The admin port's connections on the data cores' executor over epoll, for hosts where glommio has no io_uring to run on.
 
 use super::admin::{ACCEPT_PAUSE, CONNECTIONS_MAX, First, Shown, first, talk};
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::{Chunk, Class, Io, Listener, Socket};
 use std::cell::Cell;
 use std::future::Future;

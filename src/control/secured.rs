@@ -1,7 +1,7 @@
 //! TLS for a connection of the admin port, on any executor. Its first bytes tell whether it has some.
 
 use hyper::rt::{self, ReadBuf, ReadBufCursor};
-use ringkv_io::tls::NodeTls;
+use ringkv_io::net::tls::NodeTls;
 use ringkv_tls::pipe::Pipe;
 use ringkv_tls::session::is_hello;
 use std::future::poll_fn;

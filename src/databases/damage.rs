@@ -7,7 +7,7 @@ use crate::copy::Part;
 use crate::founding;
 use crate::replica::{Over, Replica};
 use ringkv_cluster::raft::message::NodeId;
-use ringkv_engine::verify_folder::verify_folder;
+use ringkv_engine::offline::verify_folder::verify_folder;
 use ringkv_wire::relay::Purpose;
 use std::path::Path;
 use std::rc::Rc;

@@ -1,13 +1,13 @@
-//! A replica without a leader polls the other nodes. It may find that it has to found the group (`ringkv_cluster::databases`), or that the
-//! databases have moved away from it.
+//! A replica without a leader polls the other nodes. It may find that it has to found the group (`ringkv_cluster::groups::databases`), or
+//! that the databases have moved away from it.
 
 use super::folder::Start;
 use super::replica::{Over, Replica};
-use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::FIRST;
+use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_wire::relay::{Purpose, Status};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -76,7 +76,7 @@ pub use supervisor::{ReplicaSize, Replicas, run_core};
 
 use ringkv_base::metrics::Report;
 use ringkv_io::Io;
-use ringkv_keyspace::follower::Follower;
+use ringkv_keyspace::readers::follower::Follower;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
 use ringkv_peers::watcher::LeaderWatcher;
@@ -151,6 +151,14 @@ pub enum Planted {
     KilledVotes,
     /// A node to which the databases move votes though it has lost its disk.
     NewcomerVotes,
+}
+
+impl Planted {
+    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
+    #[inline(always)]
+    pub(crate) fn is_in(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
 }
 
 /// What a replica is given.

@@ -15,9 +15,10 @@ use ringkv_base::metrics::Report;
 use ringkv_cluster::raft::codec::read_envelope;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
-use ringkv_io::signal::{Either, either, race};
+use ringkv_io::executor::signal::{Either, either, race};
 use ringkv_io::{Boxed, Class, Io};
 use ringkv_keyspace::leading::Leading;
+use ringkv_keyspace::readers::follower::Follower;
 use ringkv_peers::Order;
 use ringkv_peers::bridge::endpoint_of;
 use ringkv_peers::inbox::Delivery;
@@ -27,7 +28,6 @@ use ringkv_peers::summary::put_status;
 use ringkv_peers::watcher::STATUS_EVERY;
 use ringkv_redis::jobs::serve::serve_lane;
 use ringkv_runtime::plan::StartFailure;
-use ringkv_shard::Follower;
 use ringkv_shard::front::shard::Shard;
 use ringkv_shard::start;
 use ringkv_wire::command::Durability;
@@ -285,7 +285,7 @@ impl Life {
         let io = &self.replica.io;
         let first = io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??;
         if first == LANE {
-            let ignores_notes = replica.planted == Some(Planted::NoteIgnored);
+            let ignores_notes = Planted::NoteIgnored.is_in(replica.planted);
             return serve_lane(self.serving()?.redis.clone(), line, from != replica.me, replica.status().term, ignores_notes).await;
         }
         if first == WARM_UP {
@@ -321,8 +321,6 @@ impl Life {
             }
             Purpose::Reads => Box::pin(self.follower.serve(line)).await?,
             Purpose::Group(group) => start::take_link(self.serving()?, group, line).await,
-            // Only releases before 0.1.3 need this.
-            Purpose::Client(_) => {}
         }
         Some(())
     }

@@ -8,7 +8,7 @@ use super::send_queue::SendQueue;
 use ringkv_cluster::raft::codec::Envelope;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::NodeId;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::{Class, Io, Socket};
 use ringkv_peers::nodes::Nodes;
 use ringkv_wire::relay::{Disk, Purpose, put_frame};

@@ -11,7 +11,7 @@ use super::founding;
 use super::replica::Replica;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_engine::{EngineError, Seq};
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_peers::stream::Stream;
 use ringkv_wire::relay::Purpose;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! One replica. `ringkv_cluster::raft` and `ringkv_cluster::lease` hold the rules; this module gives them a log, connections and clocks.
+//! One replica. `ringkv_cluster::raft` and `ringkv_cluster::groups::lease` hold the rules; this module gives them a log, connections and
+//! clocks.
 //!
 //! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
 //! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, `disk` judges the disks, and `early` has
@@ -23,20 +24,20 @@ use disk::DiskWatch;
 use early::Early;
 use reads::{ReadFloor, Reads};
 use ringkv_base::time::Mono;
-use ringkv_cluster::databases::Placement;
-use ringkv_cluster::lease::{Generation, LeaseAcks, Leases};
+use ringkv_cluster::groups::databases::Placement;
+use ringkv_cluster::groups::lease::{Generation, LeaseAcks, Leases};
 use ringkv_cluster::raft::Group;
 use ringkv_cluster::raft::codec::{Envelope, Payload, put_record_head};
 use ringkv_cluster::raft::interval::Interval;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
 use ringkv_cluster::raft::seal::{Durable, Output, Promise, Sealed};
-use ringkv_engine::log::Journal;
-use ringkv_engine::recover::NodeStore;
+use ringkv_engine::folder::recover::NodeStore;
+use ringkv_engine::wal::log::Journal;
 use ringkv_engine::wal::{NO_ROOM_AT_CLOSE, Wal, WalConfig};
 use ringkv_engine::{Engine, EngineError, Seq};
 use ringkv_io::Io;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_wire::relay::Status;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -117,7 +118,7 @@ impl Replica {
     /// Damage, with file and offset; of the disk.
     pub(crate) async fn open(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Rc<Replica>, EngineError> {
         let (me, root, config, planted) = (setup.nodes.me(), &setup.plan.data, &setup.plan.engine, io.planted());
-        if planted != Some(Planted::OwnClock) {
+        if !Planted::OwnClock.is_in(planted) {
             io.bound_wall(0, 0);
         }
         let begun = folder::open(io, root, me).await?;
@@ -168,7 +169,7 @@ impl Replica {
         replica.commits.logged.set(replica.commit());
         let weak = Rc::downgrade(&replica);
         let engine = Engine::open_with(io, &replica.store, config.clone(), weak.clone() as Weak<dyn Journal>).await?;
-        if planted == Some(Planted::FloorIsClock) {
+        if Planted::FloorIsClock.is_in(planted) {
             engine.begin_writing();
         }
         // The last life may have ended after a flush, but before `START` recorded it.
@@ -336,7 +337,7 @@ impl Replica {
 
     /// Logs the group's records, sends its messages, and releases the promises whose records are durable.
     fn carry_out(&self, state: &mut State) -> Result<(), EngineError> {
-        let is_early = self.planted == Some(Planted::AcknowledgesEarly);
+        let is_early = Planted::AcknowledgesEarly.is_in(self.planted);
         loop {
             state.promises.extend(state.group.persist(&mut state.out, |record| {
                 let mut head = Vec::new();
@@ -399,7 +400,7 @@ impl Replica {
     /// or acknowledge until it has a copy.
     pub(crate) fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
         let is_owner = || self.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&node));
-        !has_data && !is_owner() && self.planted != Some(Planted::NewcomerVotes)
+        !has_data && !is_owner() && !Planted::NewcomerVotes.is_in(self.planted)
     }
 
     /// Whether a newcomer may have a copy now. That needs a lease: a deposed leader may not know that the newcomer has been a voter.

@@ -3,7 +3,7 @@
 use super::memory::{Budget, Demand, Share, divide};
 use ringkv_engine::Engine;
 use ringkv_io::Io;
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Before a planned hand-over, the successor loads what is hot at the leader. The leader goes on serving meanwhile.
 //!
 //! The first frame has the leader's recent lookups, as a varint. They earn the successor its share of the memory. Each further frame is a
-//! list of places (`ringkv_engine::warm`), which the successor answers with an empty frame. It ends the stream once its cache is full.
+//! list of places (`ringkv_engine::store::warm`), which the successor answers with an empty frame. It ends the stream once its cache is
+//! full.
 
 use super::replica::Replica;
 use ringkv_base::codec::{Reader, put_varint};

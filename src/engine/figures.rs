@@ -128,6 +128,12 @@ impl Engine {
 }
 
 impl Planted {
+    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
+    #[inline(always)]
+    pub(crate) fn is_in(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
+
     /// All of them.
     pub const ALL: [Planted; 11] = [
         Planted::SyncSkipped,

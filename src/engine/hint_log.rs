@@ -18,8 +18,8 @@ use super::format::hints::{FRAME_BYTES, file_name, header_block, parse_frame, pu
 use super::{EngineError, is_disk_full};
 use crate::lsm::manifest::{Turns, read_file};
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_io::budget::Urgency;
-use ringkv_io::op::OpenHow;
+use ringkv_io::disk::budget::Urgency;
+use ringkv_io::driver::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //!
 //! The main types are:
 //!
-//! - [`recover::NodeStore`]: the node's data folder, which the engines of all cores share.
+//! - [`folder::recover::NodeStore`]: the node's data folder, which the engines of all cores share.
 //! - [`Engine`]: one core's engine, set up by an [`EngineConfig`]. It belongs to one thread.
 //! - [`Batch`]: cells that are written atomically, as one log record.
 //! - [`KeyRef`]: a key with its namespace and token.
@@ -20,32 +20,22 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-mod compaction;
+pub mod compaction;
 mod damage;
 mod figures;
-mod folder;
+pub mod folder;
 pub mod format;
 pub mod fuzz;
 pub mod hint_log;
 mod lsm;
-mod memory;
-mod offline;
-mod space;
-mod store;
-mod table;
+pub mod memory;
+pub mod offline;
+pub mod space;
+pub mod store;
+pub mod table;
 #[cfg(test)]
 mod test_core;
 pub mod wal;
-
-// Other crates name these modules without their folder.
-pub use compaction::pick;
-pub use folder::{live_files, recover};
-pub use memory::{budget, cache, cell_cache, memtable};
-pub use offline::{at_rest, inspect, salvage, verify_folder};
-pub use space::{range_sample, spool, usage};
-pub use store::{bulk, fields as store_fields, marks as store_marks, repair as store_repair, scan as store_scan, warm};
-pub use table::{block, filter};
-pub use wal::{log, replay as wal_replay, segments as wal_segments};
 
 pub use damage::{Care, Condition, LostRange};
 pub use store::batch::{Admission, Batch, KeyRef};
@@ -58,7 +48,7 @@ pub use store::{Engine, EngineConfig};
 pub use table::stats::Cause;
 
 use ringkv_base::codec::Malformed;
-use ringkv_io::trouble::explain;
+use ringkv_io::disk::trouble::explain;
 
 /// A sequence of the write-ahead log: dense, from 1; 0 is nothing.
 pub type Seq = u64;

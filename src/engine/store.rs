@@ -64,7 +64,7 @@ use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX, VERSION_AHEAD_MS_MAX, WA
 use ringkv_base::record::{Body, NAMESPACE_SYSTEM, NamespaceId, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
 use ringkv_io::Io;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -463,10 +463,7 @@ impl Engine {
 
     /// The deadline of a put with this version and time to live.
     pub fn deadline_ms(&self, version: Version, ttl_ms: u64) -> WallMs {
-        let begun_ms = match self.core.planted {
-            Some(Planted::TtlFromHybridClock) => hlc_ms(version.hlc()),
-            _ => version.begun_ms(),
-        };
+        let begun_ms = if Planted::TtlFromHybridClock.is_in(self.core.planted) { hlc_ms(version.hlc()) } else { version.begun_ms() };
         begun_ms.saturating_add(ttl_ms)
     }
 

@@ -3,8 +3,8 @@
 use super::EngineError;
 use super::store::{Engine, EngineConfig};
 use crate::folder::recover::{NodeConfig, NodeStore};
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::sim::{Faults, MachineId, World};
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io};
 use std::cell::RefCell;
 use std::future::Future;

@@ -26,7 +26,7 @@ use crate::wal::replay::WalReader;
 use crate::wal::segments::{Ring, Segment, prepare};
 use ringkv_base::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
 use ringkv_base::time::Mono;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::{Boxed, Class, Io};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -624,7 +624,7 @@ impl Inner {
 
     async fn write(&self, launch: &Launch) -> std::io::Result<u64> {
         let Launch { segment, start, head, payload, .. } = launch;
-        let (blocks, sync) = (head.blocks as usize, self.planted != Some(Planted::SyncSkipped));
+        let (blocks, sync) = (head.blocks as usize, !Planted::SyncSkipped.is_in(self.planted));
         for first in (0..blocks).step_by(WRITE_BLOCKS_MAX) {
             let mut buf = self.io.buf_to_fill((blocks - first).min(WRITE_BLOCKS_MAX) * BLOCK_BYTES);
             fill_blocks(&mut buf, first, payload, head, segment.seed, *start);

@@ -66,6 +66,14 @@ pub enum Planted {
     IgnoresFence,
 }
 
+impl Planted {
+    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
+    #[inline(always)]
+    pub(crate) fn is_in(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
+}
+
 /// The same for the runs of archives and mirrors. Each takes out one of the rules F11 to F13.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Omitted {

@@ -19,7 +19,7 @@ where
     let mut all = BTreeMap::new();
     loop {
         let left = Vec::from_iter(roster().await?.into_iter().filter(|host| !all.contains_key(host)));
-        if left.is_empty() || !all.is_empty() && planted == Some(Planted::RosterReadFirst) {
+        if left.is_empty() || !all.is_empty() && Planted::RosterReadFirst.is_in(planted) {
             return Ok(all);
         }
         all.extend(ask(left).await?);

@@ -19,6 +19,7 @@ mod tests;
 pub(crate) mod uring;
 pub(crate) mod uring_ops;
 
+#[cfg(debug_assertions)]
 use super::sim::SimDriver;
 use crate::driver::epoll::{EpollConfig, EpollDriver};
 use crate::driver::op::{Completion, Op, OpId};
@@ -130,7 +131,8 @@ pub enum Driver {
     Uring(Box<UringDriver>),
     /// The real world where io_uring is forbidden.
     Epoll(Box<EpollDriver>),
-    /// The simulated world.
+    /// The simulated world. A release build lacks it.
+    #[cfg(debug_assertions)]
     Sim(SimDriver),
 }
 
@@ -168,6 +170,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.record(recording),
             Driver::Epoll(driver) => driver.record(recording),
+            #[cfg(debug_assertions)]
             Driver::Sim(_) => panic!("a simulated disk knows by itself what was flushed"),
         }
     }
@@ -177,6 +180,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.submit(id, op),
             Driver::Epoll(driver) => driver.submit(id, op),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.submit(id, op),
         }
     }
@@ -186,6 +190,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.cancel(id),
             Driver::Epoll(driver) => driver.cancel(id),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.cancel(id),
         }
     }
@@ -194,7 +199,9 @@ impl Driver {
     pub(super) fn hand_over(&mut self) {
         match self {
             Driver::Uring(driver) => driver.hand_over(),
-            Driver::Epoll(_) | Driver::Sim(_) => {}
+            Driver::Epoll(_) => {}
+            #[cfg(debug_assertions)]
+            Driver::Sim(_) => {}
         }
     }
 
@@ -203,6 +210,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.poll(out),
             Driver::Epoll(driver) => driver.poll(out),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.poll(out),
         }
     }
@@ -213,6 +221,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.park(until, is_awaited),
             Driver::Epoll(driver) => driver.park(until),
+            #[cfg(debug_assertions)]
             Driver::Sim(_) => panic!("the world turns a simulated core; it never parks"),
         }
     }
@@ -222,6 +231,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.now(),
             Driver::Epoll(driver) => driver.now(),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.now(),
         }
     }
@@ -230,6 +240,7 @@ impl Driver {
     pub(crate) fn cpu_time(&self) -> Duration {
         match self {
             Driver::Uring(_) | Driver::Epoll(_) => host::usage::thread_time(),
+            #[cfg(debug_assertions)]
             Driver::Sim(_) => Duration::ZERO,
         }
     }
@@ -239,6 +250,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.wall_ms(),
             Driver::Epoll(driver) => driver.wall_ms(),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.wall_ms(),
         }
     }
@@ -248,11 +260,13 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.random_u64(),
             Driver::Epoll(driver) => driver.random_u64(),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.random_u64(),
         }
     }
 
     /// The planted bug. Only the simulated world has a place for one.
+    #[cfg(debug_assertions)]
     pub(crate) fn planted<B: Copy + 'static>(&self) -> Option<B> {
         match self {
             Driver::Uring(_) | Driver::Epoll(_) => None,
@@ -265,6 +279,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.pool.clone(),
             Driver::Epoll(driver) => driver.pool.clone(),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.pool(),
         }
     }
@@ -274,6 +289,7 @@ impl Driver {
         match self {
             Driver::Uring(driver) => driver.in_flight(),
             Driver::Epoll(driver) => driver.in_flight(),
+            #[cfg(debug_assertions)]
             Driver::Sim(driver) => driver.in_flight(),
         }
     }
@@ -282,7 +298,9 @@ impl Driver {
     pub(super) fn lends_cpu(&self) -> bool {
         match self {
             Driver::Epoll(driver) => driver.lends_cpu(),
-            Driver::Uring(_) | Driver::Sim(_) => false,
+            Driver::Uring(_) => false,
+            #[cfg(debug_assertions)]
+            Driver::Sim(_) => false,
         }
     }
 }

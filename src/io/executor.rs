@@ -524,6 +524,7 @@ impl Executor {
     }
 
     /// Spawns `main` for who calls `turn`: `shutdown` does not drop it, and its end is a shutdown.
+    #[cfg(debug_assertions)]
     pub(crate) fn start<T: 'static>(&mut self, main: impl Future<Output = T> + 'static) -> Task<T> {
         let inner = Rc::downgrade(&self.inner);
         self.inner.tasks.spawn_main(async move {
@@ -536,6 +537,7 @@ impl Executor {
     }
 
     /// One round. On `Idle` the core counts as asleep until the next turn: a `wake` reaches its driver as `Op::Wake`.
+    #[cfg(debug_assertions)]
     pub(crate) fn turn(&mut self) -> Turn {
         match self.inner.round() {
             Turn::Idle { .. } if !self.inner.lie_down() => Turn::Busy,

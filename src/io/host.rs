@@ -9,7 +9,7 @@ pub mod usage;
 
 use crate::driver::sys::{checked, random_seed};
 use crate::host::cgroup::GroupLimits;
-use crate::unix::{UNIX_ADDRESS, UnixSocket};
+use crate::net::unix::{UNIX_ADDRESS, UnixSocket};
 use ringkv_tls::pem::PemFile;
 use std::collections::BTreeSet;
 use std::io;

@@ -9,26 +9,19 @@
 //!
 //! [`host`] has blocking calls for code that runs outside an executor.
 
-mod disk;
+pub mod disk;
 pub mod driver;
 pub mod executor;
 pub mod host;
-mod memory;
-mod net;
+pub mod memory;
+pub mod net;
+#[cfg(debug_assertions)]
 pub mod sim;
 
-// Other crates name these modules without their folder.
-pub use disk::{budget, draft, folder, private, recording, trouble};
-pub use driver::{epoll, op};
-pub use executor::{signal, spsc, wakers};
-pub use host::{notify, probe, usage};
-pub use memory::{allocator, buffer, large, ledger, pages};
-pub use net::{admin, carried, dial, names, paired, tls, unix};
-
-use buffer::Buf;
+use driver::op::{Done, Entry, Fd, Op, OpenHow};
 use driver::stream::{Arrivals, Found};
 use executor::{Inbox, Inner, OpFuture, Sleep, Syncing};
-use op::{Done, Entry, Fd, Op, OpenHow};
+use memory::buffer::Buf;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_tls::session::Session;
 use std::cell::RefCell;
@@ -40,10 +33,10 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-pub use buffer::Chunk;
 pub use executor::alarm::Alarm;
 pub use executor::race::within;
 pub use executor::tasks::Task;
+pub use memory::buffer::Chunk;
 pub use std::net::{IpAddr, SocketAddr};
 
 /// A future behind a pointer. An `async fn` is compiled again in each crate that awaits it, with all that it awaits. So a large one that
@@ -101,12 +94,12 @@ struct SocketHandle {
     arrivals: Rc<Arrivals<Chunk>>,
     tls: RefCell<Option<Box<Session>>>,
     /// Set if it has no descriptor.
-    carrier: Option<Rc<dyn carried::Carrier>>,
+    carrier: Option<Rc<dyn net::carried::Carrier>>,
 }
 
 /// A connection on its way to another core.
 #[derive(Debug)]
-pub struct Parcel(op::Parcel, Option<Box<Session>>);
+pub struct Parcel(driver::op::Parcel, Option<Box<Session>>);
 
 impl std::fmt::Debug for FileHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -211,8 +204,15 @@ impl Io {
     /// The bug of type `B` that a simulation has planted (`sim::World::plant`). Always `None` on io_uring and epoll.
     ///
     /// This is the only source of planted bugs, so a serving node cannot have one. Components ask once, when they open.
+    #[cfg(debug_assertions)]
     pub fn planted<B: Copy + 'static>(&self) -> Option<B> {
         self.inner.driver.borrow().planted()
+    }
+    /// A release build has no planted bugs. This constant lets the compiler drop their code.
+    #[cfg(not(debug_assertions))]
+    #[inline(always)]
+    pub fn planted<B: Copy + 'static>(&self) -> Option<B> {
+        None
     }
     /// This core's number among the node's shards.
     pub fn core(&self) -> usize {
@@ -313,7 +313,7 @@ impl Io {
     }
     /// The same for an operation on this path, which the error names where an operator can mend it.
     async fn perform_at(&self, path: &Path, op: Op) -> io::Result<Done> {
-        self.perform(op).await.map_err(|error| if trouble::is_of_the_host(&error) { trouble::at(path, error) } else { error })
+        self.perform(op).await.map_err(|error| if disk::trouble::is_of_the_host(&error) { disk::trouble::at(path, error) } else { error })
     }
     async fn unit_at(&self, path: &Path, op: Op) -> io::Result<()> {
         self.perform_at(path, op).await.map(|_| ())
@@ -438,7 +438,7 @@ impl Io {
         self.listener(Op::Listen { address }).await
     }
     /// Listens on a Unix socket. `AddrInUse` if another process listens there. Clients have the address `UNIX_ADDRESS`.
-    pub async fn listen_unix(&self, socket: &unix::UnixSocket) -> io::Result<Listener> {
+    pub async fn listen_unix(&self, socket: &net::unix::UnixSocket) -> io::Result<Listener> {
         self.listener(Op::ListenUnix { socket: socket.clone() }).await
     }
     async fn listener(&self, op: Op) -> io::Result<Listener> {
@@ -460,7 +460,7 @@ impl Io {
             self.inner.arm_accept(&listener.arrivals);
             match found {
                 Found::Taken(accepted) => Poll::Ready(Ok(accepted)),
-                Found::End => Poll::Ready(Err(op::cancelled())),
+                Found::End => Poll::Ready(Err(driver::op::cancelled())),
                 Found::Failed(error) => Poll::Ready(Err(error)),
                 Found::Nothing => Poll::Pending,
             }
@@ -541,7 +541,7 @@ impl Io {
             return Err(closed_here());
         }
         if let Some(carrier) = &socket.handle.carrier {
-            return carried::send(&**carrier, bytes).await;
+            return net::carried::send(&**carrier, bytes).await;
         }
         self.perform(Op::Send { socket: socket.handle.arrivals.fd, bytes: socket.seal(bytes)? }).await.map(sent_bytes)
     }

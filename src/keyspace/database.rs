@@ -15,7 +15,7 @@ use ringkv_base::limits::VOLUMES;
 use ringkv_base::record::{NamespaceId, Token};
 use ringkv_base::time::Mono;
 use ringkv_command::db::Space;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_engine::{Engine, KeyRef, Wanted};
 use ringkv_io::Io;
 use ringkv_spread::PartitionId;

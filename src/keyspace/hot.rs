@@ -1,9 +1,9 @@
-//! Lists what a leader's clients use most, so that its successor can load it (`ringkv_engine::warm`).
+//! Lists what a leader's clients use most, so that its successor can load it (`ringkv_engine::store::warm`).
 
 use crate::collections::kept::Whole;
 use crate::databases::Databases;
 use ringkv_command::db::Space;
-use ringkv_engine::warm::{HotCursor, list_head};
+use ringkv_engine::store::warm::{HotCursor, list_head};
 
 /// Goes through the cache of collections, and then through the engine's caches.
 #[derive(Default)]

@@ -20,29 +20,22 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-mod capacity;
-mod collections;
+pub mod capacity;
+pub mod collections;
 pub mod crossing;
 pub mod database;
 pub mod databases;
-mod execution;
+pub mod execution;
 pub mod feed;
 pub mod figures;
 pub mod hot;
 pub mod leading;
-mod messages;
+pub mod messages;
 pub mod observer;
 pub mod parts;
 pub mod places;
-mod readers;
+pub mod readers;
 pub mod shared;
 pub mod upkeep;
 pub mod values;
 pub mod volumes;
-
-// Other crates name these modules without their folder.
-pub use capacity::{counts, room};
-pub use collections::ranking;
-pub use execution::{cut_gate, long, program, run, task, turns, unattended, view, watchers, whole};
-pub use messages::{coded, forwarded, outgoing};
-pub use readers::{compare, follower, moment, reading, row_index, streamed, verify};

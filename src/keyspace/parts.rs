@@ -6,7 +6,7 @@ use ringkv_base::eviction::Policy;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::db::Writes;
 use ringkv_engine::EngineError;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_io::Boxed;
 use ringkv_runtime::flow::receipt::Receipt;
 use std::ops::Range;

@@ -13,7 +13,7 @@ use ringkv_base::limits::DATABASES;
 use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::Space;
 use ringkv_engine::{Batch, EngineError, KeyRef};
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use ringkv_io::{Class, host};
 use std::rc::Rc;
 use std::time::Duration;

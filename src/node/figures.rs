@@ -26,7 +26,7 @@ use ringkv_control::gossip::GossipFigures;
 use ringkv_control::overview::{Overview, Trouble};
 use ringkv_io::SocketAddr;
 use ringkv_io::host;
-use ringkv_io::tls::NodeTls;
+use ringkv_io::net::tls::NodeTls;
 use ringkv_peers::view::DatabasesView;
 use ringkv_runtime::health::{self, Ailment, Cause};
 use ringkv_runtime::plan::Plan;
@@ -61,13 +61,6 @@ static DISK_USED: Meaning = gauge("disk_used_bytes", "Bytes that the data folder
 static DISK_SIZE: Meaning = gauge("disk_size_bytes", "Bytes of the data folder's file system.");
 static MEMORY_LIMIT: Meaning = gauge("memory_limit_bytes", "The node's memory budget.");
 static MEMORY_RESIDENT: Meaning = gauge("memory_resident_bytes", "Memory that the process has.");
-/// Dashboards of earlier releases may still ask for these.
-static UNUSED: [Meaning; 4] = [
-    gauge("spill_available", "Always 0."),
-    gauge("spill_bytes", "Always 0."),
-    counter("spilled_bytes_total", "Always 0."),
-    counter("spill_failures_total", "Always 0."),
-];
 
 /// The counters at one moment.
 #[derive(Clone, Debug, Default)]
@@ -232,7 +225,6 @@ impl Figures {
         report.count(&MEMORY_LIMIT, &[], self.memory_bytes);
         host::resident_bytes().iter().for_each(|bytes| report.count(&MEMORY_RESIDENT, &[], *bytes));
         self.plan.redis.overdraft.report(&mut report);
-        UNUSED.iter().for_each(|meaning| report.count(meaning, &[], 0));
         if let Ok((free, size)) = host::disk_room(&self.data) {
             // What a full disk has left is for flushes and merges.
             report.count(&DISK_FREE, &[], free.saturating_sub(report.total("disk_kept_free_bytes") as u64));
@@ -367,10 +359,6 @@ impl Figures {
 impl Source for Figures {
     fn metrics(&self) -> String {
         self.report(host::mono()).prometheus()
-    }
-
-    fn former_metrics(&self) -> String {
-        self.report(host::mono()).prometheus_ms()
     }
 
     fn health(&self) -> Result<(), String> {

@@ -4,11 +4,11 @@
 use super::{Failure, News};
 use ringkv_base::time::Mono;
 use ringkv_config::{Config, exit, in_shell};
-use ringkv_engine::live_files::LiveFiles;
-use ringkv_engine::recover::lasting_parts;
-use ringkv_io::folder::{HeldFolder, Purpose, Watch, hold};
-use ringkv_io::private::make_private;
-use ringkv_io::{host, trouble};
+use ringkv_engine::folder::live_files::LiveFiles;
+use ringkv_engine::folder::recover::lasting_parts;
+use ringkv_io::disk::folder::{HeldFolder, Purpose, Watch, hold};
+use ringkv_io::disk::private::make_private;
+use ringkv_io::{disk::trouble, host};
 use ringkv_peers::bridge::group_in;
 use ringkv_runtime::node::{PARTIAL_SNAPSHOT, SNAPSHOTS_FOLDER};
 use ringkv_runtime::plan::Plan;

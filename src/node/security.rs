@@ -8,7 +8,7 @@ use ringkv_base::limits::USERS_BYTES_MAX;
 use ringkv_base::time::Mono;
 use ringkv_config::{AdminLogin, Config};
 use ringkv_control::Sight;
-use ringkv_io::tls::NodeTls;
+use ringkv_io::net::tls::NodeTls;
 use ringkv_io::{SocketAddr, host};
 use ringkv_runtime::plan::Plan;
 use ringkv_runtime::users::Users;

@@ -4,7 +4,7 @@
 //! the manager restarts, even if the main thread is well.
 
 use ringkv_base::time::Mono;
-use ringkv_io::notify::{Notifier, Word};
+use ringkv_io::host::notify::{Notifier, Word};
 use std::time::Duration;
 
 /// Of the manager's patience: so that two words may be late before it is over.

@@ -5,8 +5,8 @@ use super::refusals_tests::{NATIVE, PATIENCE, VNODES, figures, frame, hello, pla
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_databases::{Replicas, run_core};
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::sim::{Faults, MachineId, World};
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_runtime::health::Cause;
 use ringkv_runtime::mailbox;

@@ -120,7 +120,7 @@ impl Announcements {
 
     /// This node's host for a client at `client`. A node that listens on every address names the one that leads to that client.
     pub fn own_host(&self, client: IpAddr) -> String {
-        if self.wanted.host.is_empty() { ringkv_io::names::own_address_for(client).to_string() } else { self.wanted.host.clone() }
+        if self.wanted.host.is_empty() { ringkv_io::net::names::own_address_for(client).to_string() } else { self.wanted.host.clone() }
     }
 
     /// The other nodes that have answered since this one started, and named founders. A node that is down keeps its entry.

@@ -1,7 +1,7 @@
 //! The flow control of one end of a stream. An end sends only bytes for which it has credit, and gives credit back as its owner reads. So a
 //! stream that nobody reads holds up no other one, and links and mail never have to refuse a message.
 
-use ringkv_io::carried::{Carrier, Inlet};
+use ringkv_io::net::carried::{Carrier, Inlet};
 use ringkv_io::{Chunk, OnSent};
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};

@@ -1,11 +1,11 @@
 //! Keeps a core's outgoing links connected. A link is opened on first use. If it breaks, it is tried again after a pause. If it stays
-//! silent, it is checked, and replaced if it is stuck (`ringkv_cluster::pulse`).
+//! silent, it is checked, and replaced if it is stuck (`ringkv_cluster::liveness::pulse`).
 
 use super::dial::{Attempt, Called};
 use super::links::{At, Link, LinkState, Links};
 use ringkv_base::limits::{HELLO_MS_MAX, LINK_CONNECT_MS_MAX, LINK_RETRY_MS, LINK_RETRY_MS_MAX};
-use ringkv_cluster::pulse::{CONNECTED_WITHIN, Pulse};
-use ringkv_io::signal::race;
+use ringkv_cluster::liveness::pulse::{CONNECTED_WITHIN, Pulse};
+use ringkv_io::executor::signal::race;
 use ringkv_io::{Chunk, Class, Io, Socket, SocketAddr, within};
 use std::rc::Rc;
 use std::time::Duration;
@@ -131,8 +131,8 @@ pub(crate) async fn listen(dialler: &Rc<impl Dialler>, link: &Rc<Link>, socket: 
 mod tests {
     use super::*;
     use crate::dial::connect_soon;
+    use ringkv_io::executor::wakers::Wakers;
     use ringkv_io::sim::{Faults, MachineId, World};
-    use ringkv_io::wakers::Wakers;
     use std::cell::Cell;
 
     /// Its handshake is one byte in each direction.

@@ -13,7 +13,7 @@ use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_engine::EngineError;
-use ringkv_io::signal::{Signal, all};
+use ringkv_io::executor::signal::{Signal, all};
 use ringkv_io::{Boxed, Class, Io, Socket};
 use ringkv_wire::relay::{Purpose, Status};
 use std::cell::{OnceCell, RefCell};

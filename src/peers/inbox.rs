@@ -2,7 +2,7 @@
 
 use super::notice::Order;
 use super::stream::Stream;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 

@@ -3,8 +3,8 @@
 use ringkv_base::limits::LINKS_MAX;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::time::Mono;
-use ringkv_cluster::pulse::{Beat, Patience, Pulse};
-use ringkv_io::signal::Signal;
+use ringkv_cluster::liveness::pulse::{Beat, Patience, Pulse};
+use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

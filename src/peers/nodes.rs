@@ -4,7 +4,7 @@ use super::announce::Contacts;
 use super::dial::{TrafficClass, Unreached};
 use super::stream::Stream;
 use super::switch::Switch;
-use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
 use ringkv_io::Boxed;
 use ringkv_wire::relay::Purpose;
@@ -91,7 +91,7 @@ impl Nodes {
         let (traffic, is_watched) = match purpose {
             Purpose::Letters | Purpose::Status => (TrafficClass::Control, true),
             Purpose::Group(_) => (TrafficClass::Requests, true),
-            Purpose::Client(_) | Purpose::Reads => (TrafficClass::Requests, false),
+            Purpose::Reads => (TrafficClass::Requests, false),
             Purpose::Copy => (TrafficClass::Copies, false),
         };
         Box::pin(async move {

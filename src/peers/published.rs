@@ -3,7 +3,7 @@
 use super::announce::Contacts;
 use super::bridge::{DatabasesBridge, Directory, endpoint_of};
 use super::dial::{Attempt, LinkWish, Network, call};
-use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId, PlacementPlan, vnode_of};
 use ringkv_io::{Boxed, Io, SocketAddr};
 use std::cell::{Ref, RefCell};

@@ -15,7 +15,7 @@ use super::notice::{Notice, Packet};
 use super::stream::Stream;
 use crate::nodes::CLIENT_SIDE;
 use ringkv_cluster::groups::{GroupId, core_of_group};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Chunk, Io, Socket};
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};

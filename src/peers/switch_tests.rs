@@ -7,10 +7,10 @@ use crate::inbox::Delivery;
 use crate::stream::Stream;
 use crate::{Notice, Order, Peers};
 use ringkv_base::prng::{Prng, seeds};
-use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::sim::{Faults, MachineId, World};
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Boxed, Class, Io, SocketAddr, Task};
 use ringkv_wire::relay::Purpose;
 use std::cell::RefCell;
@@ -130,7 +130,7 @@ fn streams_share_a_link_and_an_unread_one_holds_up_no_other() {
                 assert!(echoes(&mut line, &body).await && echoes(&mut line, b"more").await);
             };
             let mut body = || (0..prng.below(3 * WINDOW_BYTES as u64)).map(|at| (at % 251) as u8).collect();
-            ringkv_io::signal::all((0..6).map(|at| (1 + at % 2, GROUPS[at as usize % 3], body())).map(&talk).collect()).await;
+            ringkv_io::executor::signal::all((0..6).map(|at| (1 + at % 2, GROUPS[at as usize % 3], body())).map(&talk).collect()).await;
             assert_eq!(peers.switch.counts().0, 1);
         });
     }

@@ -15,14 +15,14 @@ use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, PEER_VERSION_MIN, REPAIR_SHARE, RF_
 use ringkv_base::record::{NamespaceId, Token, vnode_of};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::{Effect, Planted, Roster, Turn, View};
-use ringkv_cluster::decide::Acceptor;
-use ringkv_cluster::detector::Detector;
 use ringkv_cluster::gossip::member::Profile;
 use ringkv_cluster::gossip::wire::Key;
-use ringkv_cluster::registry::{Member, MemberRegistry, Members};
-use ringkv_cluster::takeover::TakenOver;
+use ringkv_cluster::liveness::detector::Detector;
+use ringkv_cluster::liveness::registry::{Member, MemberRegistry, Members};
+use ringkv_cluster::topology::decide::Acceptor;
+use ringkv_cluster::topology::takeover::TakenOver;
 use ringkv_cluster::topology::{Change, NodeSpec, Seating, Topology};
-use ringkv_cluster::{topology_codec, words};
+use ringkv_cluster::{topology::codec as topology_codec, topology::words};
 use ringkv_io::SocketAddr;
 use ringkv_peers::Peers;
 use ringkv_peers::links::{At, Links, Notices};
@@ -100,7 +100,7 @@ pub(crate) fn lost_disk(
     planted: Option<Planted>,
 ) -> Option<String> {
     let has_forgotten = before.has_forgotten(newer, me, said_yes, |vnode, since| taken.has(vnode, since));
-    (has_forgotten && planted != Some(Planted::RestoredReplicaVotes)).then(|| words::lost_disk(me, newer.epoch()))
+    (has_forgotten && !Planted::RestoredReplicaVotes.is_in(planted)).then(|| words::lost_disk(me, newer.epoch()))
 }
 
 impl Deref for Cluster {

@@ -9,12 +9,12 @@ use crate::repair::mend::needs_copy_of;
 use ringkv_base::limits::{RF_DEFAULT, RF_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::member::State;
+use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::quorum::majority;
-use ringkv_cluster::takeover::all_takers;
+use ringkv_cluster::topology::takeover::all_takers;
+use ringkv_cluster::topology::words;
 use ringkv_cluster::topology::{Change, NodeState, Topology};
-use ringkv_cluster::words;
 use ringkv_conflict::policy::Policy;
 use ringkv_peers::links::{At, LinkState};
 use ringkv_peers::view::{DatabasesView, NamespaceView};
@@ -100,7 +100,7 @@ impl Log {
 
 /// Fills in which keys are not served. A node that refuses writes counts like one that is not heard.
 pub(crate) fn judge_keys(cluster: &Cluster, topology: &Topology, heard: &[bool], vitals: &BTreeMap<u64, Vitals>, view: &mut DatabasesView) {
-    let upkeep = |node: u64| vitals.get(&node)?.upkeep.as_ref().filter(|_| cluster.planted != Some(Planted::StatusTrustsAnswers));
+    let upkeep = |node: u64| vitals.get(&node)?.upkeep.as_ref().filter(|_| !Planted::StatusTrustsAnswers.is_in(cluster.planted));
     let nodes = || topology.nodes().iter().zip(heard).map(|(node, is_heard)| (upkeep(node.spec.id).filter(|_| *is_heard), *is_heard));
     let serving = Vec::from_iter(nodes().map(|(upkeep, is_heard)| is_heard && upkeep.is_none_or(|it| !it.refuses_writes)));
     if topology.is_founded() && (serving.contains(&false) || view.down().next().is_some()) {

@@ -7,15 +7,10 @@
 pub mod cluster;
 pub(crate) mod health;
 pub mod merging;
-mod metadata;
+pub mod metadata;
 pub(crate) mod moves;
 mod regions;
-pub(crate) mod repair;
-mod serving;
+pub mod repair;
+pub mod serving;
 pub mod status;
 pub mod upkeep;
-
-// Other crates name these modules without their folder.
-pub use metadata::{announce, bridge, care, decisions, namespace_changes, past, usage, users, visit, vitals};
-pub use repair::hints;
-pub use serving::{quorum, replicate, requests};

@@ -19,15 +19,15 @@ use ringkv_base::limits::{DEADLINE_MS_MAX, PARTITION_NAMESPACES};
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version, core_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::decide::{Accepted, Ask, Outcome, Question, Step};
-use ringkv_cluster::forget::Marks;
-use ringkv_cluster::repair_plan::Pair;
-use ringkv_cluster::takeover::{MarksIn, MarksOf, Move, Part, Stage, TakeOver, all_takers, is_given_up, ready, steward};
+use ringkv_cluster::repair::forget::Marks;
+use ringkv_cluster::repair::plan::Pair;
+use ringkv_cluster::topology::decide::{Accepted, Ask, Outcome, Question, Step};
 use ringkv_cluster::topology::settings::{MOVES_AT_ONCE, Work};
+use ringkv_cluster::topology::takeover::{MarksIn, MarksOf, Move, Part, Stage, TakeOver, all_takers, is_given_up, ready, steward};
 use ringkv_cluster::topology::{Change, Proposal, Topology};
 use ringkv_cluster::topology::{Node, NodeState};
-use ringkv_cluster::{databases, decide, groups, takeover, topology_codec, words};
-use ringkv_engine::store_marks::VnodeMarks;
+use ringkv_cluster::{groups, groups::databases, topology::codec as topology_codec, topology::decide, topology::takeover, topology::words};
+use ringkv_engine::store::marks::VnodeMarks;
 use ringkv_io::Class;
 use ringkv_peers::links::At;
 use ringkv_peers::watcher::LeaderWatcher;
@@ -620,7 +620,7 @@ impl Cluster {
         if let Some(version) = next.as_ref().map(Topology::version).filter(|version| *version > self.engine.format()) {
             return self.raise_and_answer(ticket, (head, ask), version);
         }
-        if self.planted == Some(Planted::FullDiskDecidesNothing) && self.engine.refuses_data() {
+        if Planted::FullDiskDecidesNothing.is_in(self.planted) && self.engine.refuses_data() {
             return self.refuse_peer(&ticket, Refusal::DiskFull);
         }
         let step = self.moves.acceptor.borrow_mut().on_ask(topology.epoch(), ask, |_| next.is_some());

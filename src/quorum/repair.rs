@@ -34,16 +34,16 @@ use ringkv_base::limits::{
 use ringkv_base::record::{NamespaceId, Token, core_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::forget::Session;
-use ringkv_cluster::merkle::Tree;
+use ringkv_cluster::repair::forget::Session;
+use ringkv_cluster::repair::merkle::Tree;
+use ringkv_cluster::repair::plan::{Pair, begins};
 use ringkv_cluster::repair::{
     Answer, Ask, CellCopy, Effect, Exchange, Outcome, Place, Question, Reply, Scope, Serve, Span, serve, tokens_of,
 };
-use ringkv_cluster::repair_plan::{Pair, begins};
 use ringkv_cluster::topology::settings::{MOVES_AT_ONCE, Work};
 use ringkv_engine::EngineError;
-use ringkv_engine::store_repair::{FoundCell, ListMax};
-use ringkv_io::signal::race;
+use ringkv_engine::store::repair::{FoundCell, ListMax};
+use ringkv_io::executor::signal::race;
 use ringkv_io::{Class, within};
 use ringkv_peers::links::At;
 use ringkv_runtime::flow::budget::Reservation;
@@ -122,13 +122,13 @@ impl Cluster {
 /// Begins to scan and to compare, for as long as the shard lives.
 pub(crate) fn start(cluster: &Rc<Cluster>) {
     cluster.set_repair_pairs();
-    cluster.repair.plan.borrow_mut().waits_for_all = cluster.planted == Some(Planted::RoundWaitsForDead);
+    cluster.repair.plan.borrow_mut().waits_for_all = Planted::RoundWaitsForDead.is_in(cluster.planted);
     if cluster.topology().is_founded() {
         cluster.repair.plan.borrow_mut().has_returned();
     }
     drop(cluster.io.spawn(Class::Foreground, keep_reporting(cluster.clone())));
     drop(cluster.io.spawn(Class::Replication, mend::keep_mending(cluster.clone())));
-    if cluster.planted == Some(Planted::RepairOff) {
+    if Planted::RepairOff.is_in(cluster.planted) {
         return;
     }
     let ours = cluster.clone();
@@ -365,7 +365,7 @@ impl Cluster {
         });
         // A founder that has lost its disk knows of no founding (M3).
         let is_whole = is_epoch && topology.is_founded() && !self.engine.has_lost_in(scope.namespace, scope.vnode);
-        let is_served = is_whole && is_fenced && head.deadline_ms > 0 && self.planted != Some(Planted::RepairOff);
+        let is_served = is_whole && is_fenced && head.deadline_ms > 0 && !Planted::RepairOff.is_in(self.planted);
         let served = self.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
         let (pair, deadline) = ((scope.namespace, scope.vnode), self.deadline(head.deadline_ms));
         let served = match served.unwrap_or(Serve::Answer(Answer { exchange, turn, reply: Reply::Refused })) {

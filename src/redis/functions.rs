@@ -13,7 +13,7 @@ use crate::server::info::info_text;
 use crate::server::unknown_word;
 use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::{CommandError, Done, NOT_FOR_SCRIPTS, Space};
-use ringkv_command::glob::{self, fits};
+use ringkv_command::keys::glob::{self, fits};
 use ringkv_command::strings::integer;
 use ringkv_command::table::{Action, Server};
 use ringkv_engine::EngineError;
@@ -59,7 +59,7 @@ pub(crate) fn answer_script(redis: &Redis, database: u8, what: Server, args: Arg
             answer.text(&text);
             Ok(())
         }
-        Server::Command => ringkv_command::words::row_of(args).map_or(Ok(()), |row| server::command(row, args, answer)),
+        Server::Command => ringkv_command::table::words::row_of(args).map_or(Ok(()), |row| server::command(row, args, answer)),
         // Nobody waits inside a script.
         Server::Wait | Server::Waitaof => {
             let receipt = Receipt::of_all(&redis.common.engine);

@@ -22,7 +22,7 @@
 
 mod blocking;
 pub mod calls;
-mod client;
+pub mod client;
 mod cores;
 mod feed;
 mod functions;
@@ -32,7 +32,7 @@ pub mod node;
 mod partition;
 mod port;
 mod pubsub;
-mod routing;
+pub mod routing;
 mod sentinel;
 mod server;
 pub mod session;
@@ -41,10 +41,6 @@ pub mod spread;
 mod stats;
 mod swap;
 mod target;
-
-// Other crates name these modules without their folder.
-pub use client::rights;
-pub use routing::nearest;
 
 pub use client::Port;
 pub use sentinel::answers::SUBCOMMANDS as SENTINEL_WORDS;
@@ -62,13 +58,13 @@ use ringkv_base::time::WallMs;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, Flag};
-use ringkv_io::usage::wall_us;
+use ringkv_io::host::usage::wall_us;
 use ringkv_keyspace::crossing::Crossing;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::figures::{Count, Figures};
-use ringkv_keyspace::follower::Follower;
 use ringkv_keyspace::leading::Leading;
 use ringkv_keyspace::places::volume_of;
+use ringkv_keyspace::readers::follower::Follower;
 use ringkv_keyspace::shared::Shared;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::Common;

@@ -9,8 +9,8 @@
 mod table;
 
 use crate::cores::words::Pairs;
-use ringkv_keyspace::coded::Coded;
 use ringkv_keyspace::databases::Databases;
+use ringkv_keyspace::messages::coded::Coded;
 use ringkv_keyspace::values::{OutputLimit, OutputLimits, SettingValues};
 use ringkv_runtime::node::NodeInfo;
 use ringkv_wire::number::parse_i64;

@@ -1,6 +1,6 @@
 //! A connection to another server that speaks the protocol of Redis, to which MIGRATE sends keys.
 
-use ringkv_io::names::address_of;
+use ringkv_io::net::names::address_of;
 use ringkv_io::{Io, Socket, SocketAddr};
 use std::time::Duration;
 

@@ -140,12 +140,12 @@ impl Accord {
         let told = |heard: &Heard| if highest > used { heard.resolved.of(pair.1) } else { heard.passed.of(pair.1) };
         let arrived_ms = |sink: u64| self.heard.get(&(pair.0, sink)).map_or(0, told);
         let mut limit_ms = hlc_ms(fresh.hlc());
-        if !self.refused.contains(&pair) && self.planted != Some(Planted::FloorWithoutRegions) {
+        if !self.refused.contains(&pair) && !Planted::FloorWithoutRegions.is_in(self.planted) {
             limit_ms = limit_ms.min(ties.regions().map(|sink| arrived_ms(sink.id)).fold(passed_ms, WallMs::min).checked_sub(1)?);
         }
         let limit = Version(Version::put(limit_ms << HLC_COUNTER_BITS, 0).0 | u128::from(ties.stamp()));
         let has_failed = used > floor && stamp_of(used) == ties.stamp() && !self.tried.contains_key(&pair);
-        if self.planted == Some(Planted::FenceUsedTwice) && highest <= used && has_failed {
+        if Planted::FenceUsedTwice.is_in(self.planted) && highest <= used && has_failed {
             return Some(used);
         }
         let next = if highest > used { highest } else { limit };

@@ -109,7 +109,7 @@ impl Lane {
     fn spill(&mut self, planted: Option<Planted>, now_ms: WallMs) -> usize {
         let bytes = self.queued_bytes();
         for Debt { number, stored_ms, mut version, is_tombstone, cell, .. } in std::mem::take(&mut self.queue) {
-            if planted == Some(Planted::OverflowFromNow) {
+            if Planted::OverflowFromNow.is_in(planted) {
                 version = Version::put(now_ms << HLC_COUNTER_BITS, 0);
             }
             let owed = Owed { bytes: cell.len() as u64, tombstones: is_tombstone.into(), scans: 0 };
@@ -299,7 +299,7 @@ impl Backlog {
     /// The sink has these parcels.
     pub fn confirm(&mut self, namespace: NamespaceId, sink: u64, claims: &[Claim]) {
         self.last += 1;
-        let (next_page, is_exact) = (self.last, self.planted == Some(Planted::ScanCountsAsHistory));
+        let (next_page, is_exact) = (self.last, Planted::ScanCountsAsHistory.is_in(self.planted));
         let Some(account) = self.account(namespace, sink) else { return };
         for claim in claims {
             let Some(lane) = account.lanes.get_mut(&claim.vnode) else { continue };

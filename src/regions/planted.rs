@@ -1,4 +1,4 @@
-//! Bugs that `ringkv sim --regions` must find. They reach nodes only through `Io::planted`, so a serving node has none.
+//! Bugs that `cargo sim --regions` must find. They reach nodes only through `Io::planted`, so a serving node has none.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
@@ -24,6 +24,12 @@ pub enum Planted {
 }
 
 impl Planted {
+    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
+    #[inline(always)]
+    pub fn is_in(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
+
     /// Each with its name in docs/internals/regions.md.
     pub const NAMED: [(Planted, &str); 19] = [
         (Planted::VersionWithoutRegion, "version_without_region"),

@@ -67,7 +67,7 @@ impl Resolver {
     }
 
     fn advanced(&self, map: &Description, at @ (_, seats): (u32, &Seats), known: Cover) -> Option<Cover> {
-        let majority = |group: &[u16]| if self.planted == Some(Planted::ResolvedByOne) { 1 } else { group.len() / 2 + 1 };
+        let majority = |group: &[u16]| if Planted::ResolvedByOne.is_in(self.planted) { 1 } else { group.len() / 2 + 1 };
         let owners = || seats.owners.iter().filter_map(|seat| self.standing(map, at, *seat));
         // The move may have ended elsewhere. A future owner that does not know that yet has acknowledged no write since.
         let pending = seats.pending.iter().filter_map(|seat| self.standing(map, at, *seat));

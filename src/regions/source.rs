@@ -229,7 +229,7 @@ impl Source {
     /// Ends a batch. The sink has all its parcels, except those of the `failed` vnodes.
     pub fn settle(&mut self, now: Mono, (number, core): BatchId, failed: &[u32]) {
         let Some(line) = self.lines.get_mut(&core) else { return };
-        let last = if self.resolver.planted == Some(Planted::LaterBatchConfirms) { number } else { u64::MAX };
+        let last = if Planted::LaterBatchConfirms.is_in(self.resolver.planted) { number } else { u64::MAX };
         for held in line.held.iter_mut().filter(|held| (number..=last).contains(&held.number)) {
             held.is_settled |= held.number == number;
             held.failed.extend(failed);

@@ -1,4 +1,4 @@
-//! The rules, one by one. `ringkv sim --regions` runs them together.
+//! The rules, one by one. `cargo sim --regions` runs them together.
 
 use crate::accord::{Accord, Situation};
 use crate::backlog::Backlog;

@@ -19,7 +19,7 @@ use ringkv_base::limits::{
 };
 use ringkv_base::time::Mono;
 use ringkv_io::SocketAddr;
-use ringkv_io::signal::{Either, Signal, either};
+use ringkv_io::executor::signal::{Either, Signal, either};
 use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

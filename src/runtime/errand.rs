@@ -41,7 +41,7 @@ pub enum Errand<'a> {
     Mend { question: &'a [u8] },
     /// A `ringkv_regions::words::Errand`.
     Cells { question: &'a [u8] },
-    /// Charge what users with limits have used at the sender (`ringkv_quorum::usage`).
+    /// Charge what users with limits have used at the sender (`ringkv_quorum::metadata::usage`).
     Usage { report: &'a [u8] },
     /// Take this `sizes::SizeReport`, and reply with the node's own. It is sent from `TENANTS_VERSION` on.
     Sizes { report: &'a [u8] },

@@ -16,10 +16,10 @@ use crate::flow::bundle::Bundle;
 use ringkv_acl::UserId;
 use ringkv_base::limits::{FORWARDS_MAX, MAILBOX_MAX};
 use ringkv_cluster::topology::Topology;
-use ringkv_engine::recover::NodeStore;
+use ringkv_engine::folder::recover::NodeStore;
 use ringkv_io::SocketAddr;
-use ringkv_io::spsc::{Consumer, Producer};
-use ringkv_io::{Class, Io, Parcel, spsc};
+use ringkv_io::executor::spsc::{Consumer, Producer};
+use ringkv_io::{Class, Io, Parcel, executor::spsc};
 use ringkv_wire::command::HelloWants;
 use ringkv_wire::native::Form;
 use ringkv_wire::peer_hello::PeerHello;
@@ -443,8 +443,8 @@ impl Mailbox {
 mod tests {
     use super::*;
     use ringkv_base::limits::CORES_MAX;
+    use ringkv_io::executor::wakers::Wakers;
     use ringkv_io::sim::{Faults, World};
-    use ringkv_io::wakers::Wakers;
 
     #[test]
     fn the_queues_of_a_core_stay_small_with_any_number_of_cores() {

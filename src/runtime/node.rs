@@ -6,7 +6,7 @@ use super::plan::{Plan, RedisPlan};
 use super::vitals::Vitals;
 use ringkv_base::limits::{CLUSTER_VERSION, REDIS_REQUEST_BYTES_MAX, REQUEST_PART, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::metrics::Report;
-use ringkv_engine::recover::NodeStore;
+use ringkv_engine::folder::recover::NodeStore;
 use ringkv_io::{Io, IpAddr};
 use ringkv_peers::announce::Announcements;
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use super::usage::{CoreUsage, Counters, NodeUsage, Usage};
 use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_engine::live_files::LiveFiles;
+use ringkv_engine::folder::live_files::LiveFiles;
 use ringkv_peers::bridge::{group_at, name_of};
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;

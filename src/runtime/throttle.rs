@@ -5,7 +5,7 @@ use crate::conn::Conn;
 use ringkv_acl::UserId;
 use ringkv_acl::meter::Use;
 use ringkv_base::time::Mono;
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use std::time::Duration;
 
 /// A request runs this much before its turn, so that a connection at a high limit does not sleep for each one.

@@ -6,7 +6,7 @@
 use crate::Common;
 use crate::mailbox::Letter;
 use ringkv_base::limits::{HANDSHAKE_MS_MAX, HANDSHAKES_MAX};
-use ringkv_io::tls::NodeTls;
+use ringkv_io::net::tls::NodeTls;
 use ringkv_io::{Class, Parcel, Socket, SocketAddr};
 use ringkv_tls::session::is_hello;
 use std::cell::{Cell, RefCell};

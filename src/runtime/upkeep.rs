@@ -3,7 +3,7 @@
 
 use crate::vitals::Vitals;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_cluster::repair_plan::Arrears;
+use ringkv_cluster::repair::plan::Arrears;
 use ringkv_engine::Condition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

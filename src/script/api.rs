@@ -5,7 +5,7 @@ use super::register::register_function;
 use super::values::{push_answer, push_named, put_argument};
 use super::vm::{BYTES_PER_STEP, Error, Native, Outcome, Returned, Stack, Value};
 use ringkv_command::db::CommandError;
-use ringkv_command::words::row_of;
+use ringkv_command::table::words::row_of;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 
 /// From this level on, lines of scripts are logged: that of `redis.LOG_NOTICE`.

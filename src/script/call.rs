@@ -4,8 +4,8 @@ use super::flags::Flags;
 use super::host::{Host, Work};
 use super::machine::MEMORY_BYTES_MAX;
 use ringkv_command::db::{CommandError, Db, Done, NOT_FOR_SCRIPTS};
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{CommandSpec, Flag, How, Server, left_out};
-use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
 /// Lines that a script may write into the log.

@@ -31,13 +31,3 @@ mod adopt;
 pub mod front;
 pub mod start;
 mod warm_ups;
-
-pub use ringkv_keyspace::follower::Follower;
-pub use ringkv_quorum as replica;
-
-/// Other paths to modules of lower crates.
-#[doc(hidden)]
-pub mod common {
-    pub use ringkv_peers::*;
-    pub use ringkv_runtime::*;
-}

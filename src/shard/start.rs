@@ -18,11 +18,11 @@ use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_cluster::topology::Topology;
-use ringkv_cluster::words;
+use ringkv_cluster::topology::words;
+use ringkv_engine::folder::recover::{NodeConfig, NodeStore, remove_all};
 use ringkv_engine::format::Identity;
-use ringkv_engine::recover::{NodeConfig, NodeStore, remove_all};
 use ringkv_engine::{Engine, EngineConfig, EngineError, Planted};
-use ringkv_io::signal::{Either, either};
+use ringkv_io::executor::signal::{Either, either};
 use ringkv_io::{Boxed, Class, Io, SocketAddr, Task};
 use ringkv_keyspace::crossing::messages::Message;
 use ringkv_keyspace::databases::Databases;
@@ -36,11 +36,11 @@ use ringkv_peers::stream::Stream;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_peers::{Notice, Peers};
 use ringkv_quorum::cluster::Cluster;
-use ringkv_quorum::hints::Handoff;
 use ringkv_quorum::merging::Merging;
-use ringkv_quorum::{decisions, past, replicate};
+use ringkv_quorum::repair::hints::Handoff;
+use ringkv_quorum::{metadata::decisions, metadata::past, serving::replicate};
+use ringkv_redis::client::rights::end_forbidden;
 use ringkv_redis::jobs::lanes::Lanes;
-use ringkv_redis::rights::end_forbidden;
 use ringkv_redis::spread::{spread_in_cluster, spread_new_databases};
 use ringkv_redis::{Port, Redis};
 use ringkv_runtime::Common;
@@ -112,7 +112,7 @@ pub fn run_with(io: Io, ends: MailboxEnds, plan: Arc<Plan>, supervise: Option<Su
         };
         spawn_services(&shard, &plan);
         if io.core() == 0 {
-            ringkv_quorum::users::begin(&shard.common, shard.cluster.as_ref()).await;
+            ringkv_quorum::metadata::users::begin(&shard.common, shard.cluster.as_ref()).await;
         }
         spawn_errands(&shard);
         if io.core() == 0
@@ -161,7 +161,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
-        ringkv_quorum::users::load(&shard.common, plan.cluster.as_ref()).await?;
+        ringkv_quorum::metadata::users::load(&shard.common, plan.cluster.as_ref()).await?;
         if let Some(cluster) = &plan.cluster {
             let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
@@ -424,7 +424,7 @@ pub fn mark_partitions(engine: &Engine) -> Boxed<'_, ()> {
 
 /// Prepares the databases of a cluster for another leader. Clients are served meanwhile.
 pub fn prepare_hand_over(shard: &Shard) -> ringkv_io::Boxed<'_, ()> {
-    Box::pin(ringkv_keyspace::ranking::store_orders(&shard.redis.databases))
+    Box::pin(ringkv_keyspace::collections::ranking::store_orders(&shard.redis.databases))
 }
 
 async fn next_mail(io: &Io, mailbox: &Mailbox, plan: &Plan) -> Result<(usize, Mail), StartFailure> {
@@ -556,9 +556,9 @@ async fn tick(shard: Rc<Shard>) {
 /// The upkeep of users, of strict namespaces and of those with a conflict policy, and what other nodes ask about them.
 fn spawn_errands(shard: &Rc<Shard>) {
     if shard.common.core() == 0 {
-        drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::users::keep(shard.common.clone(), shard.cluster.clone())));
+        drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::metadata::users::keep(shard.common.clone(), shard.cluster.clone())));
         if let Some(cluster) = &shard.cluster {
-            drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::usage::keep_reporting(cluster.clone())));
+            drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::metadata::usage::keep_reporting(cluster.clone())));
         }
         drop(shard.common.io.spawn(Class::Background, cells::keep_dropping_silent(shard.clone())));
     }
@@ -569,18 +569,20 @@ fn spawn_errands(shard: &Rc<Shard>) {
         let _ = cluster.on_errand.set(Box::new(move |ticket, head, bytes| {
             if let Some(shard) = weak.upgrade() {
                 match Errand::decode(bytes) {
-                    Ok(Errand::Users { table }) => ringkv_quorum::users::take(&shard.common, ticket, table),
+                    Ok(Errand::Users { table }) => ringkv_quorum::metadata::users::take(&shard.common, ticket, table),
                     Ok(Errand::FetchUsers { hash }) => {
-                        shard.cluster.iter().for_each(|cluster| ringkv_quorum::users::give(cluster, &ticket, hash))
+                        shard.cluster.iter().for_each(|cluster| ringkv_quorum::metadata::users::give(cluster, &ticket, hash))
                     }
-                    Ok(Errand::Usage { report }) => ringkv_quorum::usage::take(&shard.common, &ticket, report),
+                    Ok(Errand::Usage { report }) => ringkv_quorum::metadata::usage::take(&shard.common, &ticket, report),
                     Ok(Errand::Partitions { bytes }) => convert::on_errand(&shard, ticket, bytes),
                     Ok(Errand::DecideNamespaces { bytes }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.answer_about_namespaces(&ticket, head, bytes));
                     }
                     Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
-                    Ok(Errand::Announcement) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::announce::give(cluster, &ticket)),
-                    Ok(Errand::Vitals) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::vitals::give(cluster, &ticket)),
+                    Ok(Errand::Announcement) => {
+                        shard.cluster.iter().for_each(|cluster| ringkv_quorum::metadata::announce::give(cluster, &ticket))
+                    }
+                    Ok(Errand::Vitals) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::metadata::vitals::give(cluster, &ticket)),
                     Ok(Errand::Sizes { report }) => size_limits::exchange(&shard.common, &ticket, report),
                     Ok(Errand::Mend { question }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.give_remains(ticket.clone(), head, question))

@@ -1,4 +1,4 @@
-//! `ringkv sim --clients`: programs on the routing core of the real clients, at a cluster and at a lone node in one world.
+//! `cargo sim --clients`: programs on the routing core of the real clients, at a cluster and at a lone node in one world.
 //!
 //! - A drawn `program` gives the same results command by command at the lone node, and in pipelines at both, while nodes pause and
 //!   idle connections are forgotten.
@@ -9,6 +9,7 @@ mod program;
 mod strangers;
 mod waits;
 
+use crate::SimRun;
 use crate::clients::routed::Routed;
 use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet, address};
@@ -18,9 +19,8 @@ use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use ringkv_base::prng::Prng;
 use ringkv_client::router::Options;
 use ringkv_client::{Answer, Command, Routing};
-use ringkv_config::SimRun;
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::sim::{Faults, MachineId};
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::call::TTL_COVERS_ALL;
 use ringkv_wire::command::{MultiPut, PutItem, WriteOptions};

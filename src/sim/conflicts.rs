@@ -1,17 +1,17 @@
-//! `ringkv sim --conflicts`: the clusters and faults of `cluster`, with clients of siblings, merged values, sets and counters (`writers`).
+//! `cargo sim --conflicts`: the clusters and faults of `cluster`, with clients of siblings, merged values, sets and counters (`writers`).
 //!
 //! Where no disk is lost and nothing moves, most clients write at ONE, so both sides of a partition take writes. After the faults all
 //! replicas must come to the same bytes, and show what the ledger says. Then all keys are deleted, and nothing of them may be left.
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
+use crate::SimRun;
 use crate::checks::final_look::Quiet;
 use crate::clients::writers::{Home, Key, Ledger, POLICIES, Writer, call, open_at, read};
 use crate::cluster::run::few_switches;
 use crate::faults::ages::MINUTE_MS;
 use ringkv_client::{ClientError, Data};
 use ringkv_cluster::coordinator::Planted;
-use ringkv_config::SimRun;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::command::{Command, Level, LevelsAsked};
 use std::cell::RefCell;

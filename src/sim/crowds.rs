@@ -1,4 +1,4 @@
-//! `ringkv sim --crowds`: hundreds of clients with `habits`, at nodes whose memory account is small.
+//! `cargo sim --crowds`: hundreds of clients with `habits`, at nodes whose memory account is small.
 //!
 //! The seed draws a lone node of `scenario` or a cluster of `cluster`, whether the database is spread, and how many clients have each
 //! habit. No machine fails, so any harm comes from another client. The clients check their replies and how long these take. `memory` checks
@@ -18,6 +18,7 @@ mod memory;
 #[cfg(test)]
 mod tests;
 
+use crate::SimRun;
 use crate::clients::run_client;
 use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet, STUCK};
@@ -27,10 +28,9 @@ use connection::{Checked, Connection, Port, shown};
 use habits::{Crowd, Habit};
 use memory::Node;
 use ringkv_base::prng::Prng;
-use ringkv_config::SimRun;
-use ringkv_io::ledger::HeapLedger;
+use ringkv_io::executor::wakers::Wakers;
+use ringkv_io::memory::ledger::HeapLedger;
 use ringkv_io::sim::{Faults, World};
-use ringkv_io::wakers::Wakers;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The deterministic simulator, `ringkv sim`. It runs whole nodes and clusters in one thread, with the production code on the simulated
+//! The deterministic simulator, `cargo sim`. It runs whole nodes and clusters in one thread, with the production code on the simulated
 //! disk, network and clock of `ringkv_io::sim`. It injects faults, and checks every answer that clients get. The same seed gives the same
 //! run, so a seed is a bug report.
 //!
@@ -21,7 +21,10 @@
 //! | `gossip` | membership alone, for clusters of any size |
 //! | `node`, `faults`, `clients`, `checks` | the parts that these runs share |
 //!
-//! This crate is internal to ringkv and has no stable API.
+//! This crate is internal to ringkv and has no stable API. It is empty without debug assertions, as in a release build: the simulated
+//! world, the planted bugs and stress mode exist only with them.
+
+#![cfg(debug_assertions)]
 
 pub mod applications;
 mod checks;
@@ -32,6 +35,7 @@ pub mod crowds;
 mod databases;
 mod faults;
 mod feed;
+mod flags;
 pub mod gossip;
 mod node;
 pub mod partitions;
@@ -42,8 +46,8 @@ pub mod seeds;
 pub mod stress;
 
 pub use databases::spread::groups::Groups;
+pub use flags::SimRun;
 use ringkv_base::limits::know_next_version;
-use ringkv_config::SimRun;
 
 /// Runs what the command line asks for; the exit code.
 pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {

@@ -1,4 +1,4 @@
-//! `ringkv sim --strict`: the clusters and faults of `cluster`, with a strict namespace and its clients (`tellers`).
+//! `cargo sim --strict`: the clusters and faults of `cluster`, with a strict namespace and its clients (`tellers`).
 //!
 //! After the faults every partition must find a leader, all histories must be linearizable, and all replicas must come to the same data.
 //! Then no node but its owners may keep a replica.
@@ -73,6 +73,7 @@ mod turn_tests;
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::conflicts::{create_namespace, until_true};
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
+use crate::SimRun;
 use crate::checks::final_look::Quiet;
 use crate::clients::add_quick_core;
 use crate::clients::tellers::{Books, Teller, judge_all, same_everywhere};
@@ -80,7 +81,6 @@ use crate::cluster::run::few_switches;
 use crate::faults::ages::MINUTE_MS;
 use crate::feed::{REPLAYED, Recorder};
 use ringkv_base::limits::RF_DEFAULT;
-use ringkv_config::SimRun;
 use ringkv_databases::Planted;
 use ringkv_io::Class;
 use std::cell::RefCell;

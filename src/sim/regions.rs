@@ -1,4 +1,4 @@
-//! `ringkv sim --regions`: two or three clusters of different shapes that share namespaces, with the faults and operator of `cluster`.
+//! `cargo sim --regions`: two or three clusters of different shapes that share namespaces, with the faults and operator of `cluster`.
 //!
 //! The production shippers and an archive's tap run between them (`carriers`), over a network with delay (`network`). A region is cut off
 //! for moments or for days. Shippers die, lose sight of a node, reach a stranger, and send old deliveries again. Busy sinks fail
@@ -14,6 +14,7 @@ mod network;
 mod phantoms;
 mod values;
 
+use crate::SimRun;
 use crate::clients::add_quick_core;
 use crate::clients::writers::{self, Home, POLICIES, Writer};
 use crate::cluster::operator::Operator;
@@ -29,7 +30,6 @@ use ringkv_base::limits::{RF_DEFAULT, RF_MAX};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::NAMESPACE_DEFAULT;
 use ringkv_cluster::topology::Topology;
-use ringkv_config::SimRun;
 use ringkv_io::sim::{MachineId, World};
 use ringkv_io::{Class, Task};
 use ringkv_regions::Planted;

@@ -1,10 +1,11 @@
-//! Many seeds of one kind of run: what `ringkv sim` does with one node (`scenario`) and with clusters (`cluster`) alike. A failing seed is
+//! Many seeds of one kind of run: what `cargo sim` does with one node (`scenario`) and with clusters (`cluster`) alike. A failing seed is
 //! made smaller: fewer kinds of faults, fewer commands, as long as it still fails.
 
+use crate::SimRun;
 use ringkv_base::limits::{CLUSTER_VERSION, cluster_version};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
-use ringkv_config::{SimRun, exit};
+use ringkv_config::exit;
 use ringkv_io::host;
 use ringkv_io::sim::World;
 use std::cell::Cell;
@@ -30,7 +31,7 @@ thread_local! {
     static RUNNING: Cell<Option<String>> = const { Cell::new(None) };
 }
 
-/// Makes a panic name its seed. A release build ends at a panic, before the run can report anything.
+/// Makes a panic name its seed. The profile `sim` ends at a panic, before the run can report anything.
 pub(crate) fn name_seed_at_panic() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -68,7 +69,7 @@ pub(crate) type Switch<K> = (&'static str, fn(&mut K));
 pub trait Kind: Copy + PartialEq + fmt::Debug + Send + 'static {
     type Planted: Copy + fmt::Debug + Send + 'static;
 
-    /// What asks for this kind behind `ringkv sim`, and what such seeds are called.
+    /// What asks for this kind behind `cargo sim`, and what such seeds are called.
     const FLAGS: &'static str;
     const WHAT: &'static str;
     /// Seeds when nothing is said, and client commands of each.
@@ -154,7 +155,7 @@ impl<K: Kind> Setup<K> {
     /// What runs it again, for a command line.
     fn words(&self) -> String {
         let upgrades = if cluster_version() > CLUSTER_VERSION { " --upgrades" } else { "" };
-        let mut words = format!("ringkv sim{}{upgrades} --seed {}", K::FLAGS, self.seed);
+        let mut words = format!("cargo sim{}{upgrades} --seed {}", K::FLAGS, self.seed);
         if self.forces_feed {
             words.push_str(" --feed");
         }
@@ -455,12 +456,11 @@ mod tests {
     fn a_failing_seed_is_made_as_small_as_it_still_fails() {
         let (code, lines) = said(&SimRun::default());
         assert_eq!(code, exit::FAILED);
-        let smallest =
-            lines.iter().find_map(|line| line.strip_prefix("as small as it still fails: ringkv sim --fake --seed 1 --commands "));
+        let smallest = lines.iter().find_map(|line| line.strip_prefix("as small as it still fails: cargo sim --fake --seed 1 --commands "));
         let (commands, without) = smallest.and_then(|words| words.split_once(' ')).unwrap();
         let commands: u64 = commands.parse().unwrap();
         assert!((300..300 + STEP_MIN).contains(&commands) && without == "--without water,wind", "{commands} {without}");
-        assert_eq!(lines.last().unwrap(), "again: ringkv sim --fake --seed 1");
+        assert_eq!(lines.last().unwrap(), "again: cargo sim --fake --seed 1");
         // What it says runs that.
         let without = vec!["water".to_owned(), "wind".to_owned()];
         let (code, again) = said(&SimRun { seed: Some(1), commands: Some(commands), without: without.clone(), ..SimRun::default() });
@@ -486,7 +486,7 @@ mod tests {
         let (code, lines) = search(u64::MAX - 4, 1);
         assert!(code == exit::CLEAN && lines[1].starts_with("1 seeds of fakes,"), "{lines:?}");
         let (code, lines) = search(u64::MAX - 4, u64::MAX);
-        assert_eq!((code, lines.last().unwrap().as_str()), (exit::FAILED, "again: ringkv sim --fake --seed 0"));
+        assert_eq!((code, lines.last().unwrap().as_str()), (exit::FAILED, "again: cargo sim --fake --seed 0"));
     }
 
     #[test]

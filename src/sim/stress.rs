@@ -1,4 +1,4 @@
-//! `ringkv sim --stress`: all Redis commands, on nodes in stress mode (`ringkv_command::stress`).
+//! `cargo sim --stress`: all Redis commands, on nodes in stress mode (`ringkv_command::db::stress`).
 //!
 //! The seed draws a lone node of `scenario` or a cluster of `cluster`, with their faults, and whether the database is spread. Each `client`
 //! gets its commands from a `writer`, and compares each reply with its `oracle`. All data is compared at the end, and again after the
@@ -17,6 +17,7 @@ pub(crate) mod reply;
 mod tests;
 pub(crate) mod writer;
 
+use crate::SimRun;
 use crate::clients::{add_quick_core, workload};
 use crate::cluster::air::Air;
 use crate::cluster::run::few_switches;
@@ -29,11 +30,10 @@ use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use client::Client;
 use ringkv_base::prng::Prng;
-use ringkv_command::stress::{self, PATHS, Stress};
-use ringkv_config::SimRun;
-use ringkv_engine::verify_folder::FolderReport;
+use ringkv_command::db::stress::{self, PATHS, Stress};
+use ringkv_engine::offline::verify_folder::FolderReport;
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::sim::{MachineId, World};
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io};
 use ringkv_keyspace::leading::Planted;
 use std::cell::{Cell, RefCell};

@@ -1,5 +1,4 @@
-//! TLS 1.2 and 1.3 by rustls, without sockets. Programs reach it as `ringkv::tls`. What it exports without the feature `server` keeps
-//! working in every later release.
+//! TLS 1.2 and 1.3 by rustls, without sockets. This crate is internal to ringkv and has no stable API.
 //!
 //! 1. [`pem`] reads certificates and keys. For a node, `node::Credentials` checks them, and `issue` makes new ones.
 //! 2. [`session::Session`] is one connection. It turns plain bytes into records and back.

@@ -16,7 +16,7 @@ impl Files for Machine {
     fn read(&self, path: &Path) -> Result<String, String> {
         let text = host::read_text(path, FILE_BYTES_MAX).or_else(|why| {
             let mut bytes = Vec::new();
-            let read = ringkv_io::draft::read_through(path).and_then(|file| file.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes));
+            let read = ringkv_io::disk::draft::read_through(path).and_then(|file| file.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes));
             read.ok().filter(|len| *len < FILE_BYTES_MAX).ok_or(why)?;
             Ok::<_, String>(String::from_utf8_lossy(&bytes).replace("\r\n", "\n").replace('\r', "\n"))
         })?;

@@ -57,7 +57,7 @@ use rights::{FORBIDDEN, Rights, forbids, forbids_command};
 use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_client::secure::TlsFiles;
 use ringkv_config::{ImportRun, exit};
-use ringkv_io::dial::IsOver;
+use ringkv_io::net::dial::IsOver;
 use ringkv_wire::reply::{Batch, Reply};
 use signals::Signals;
 use state::State;

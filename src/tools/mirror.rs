@@ -24,24 +24,24 @@ use crate::local::Screen;
 use pair::Clusters;
 pub(crate) use pair::show_every;
 use ringkv_client::ClientConfig;
-use ringkv_config::command::{MirrorTask, SourceFlags};
+use ringkv_config::command::{CatalogFlags, MirrorTask};
 
 /// `own` leads to the mirror, and `source` to some nodes of the other cluster. Returns the exit code.
 pub fn run(task: MirrorTask, own: &ClientConfig, source: &ClientConfig, screen: Screen, is_terminal: bool) -> i32 {
-    let clusters = |flags: SourceFlags| {
+    let clusters = |flags: CatalogFlags| {
         let extras = Extras { users: !flags.no_users, settings: !flags.no_settings };
         Clusters { own: own.clone(), other: source.clone(), extras, screen, is_terminal }
     };
     match task {
-        MirrorTask::Follow { flags, source } => {
-            let clusters = clusters(source);
+        MirrorTask::Follow { flags, catalog, .. } => {
+            let clusters = clusters(catalog);
             until_signal(screen, flags.once, move || follow::run(&clusters, flags))
         }
-        MirrorTask::Switch { timeout, leave_quorum_keys, source } => {
-            exit_code(screen, switch::run(&clusters(source), timeout, leave_quorum_keys))
+        MirrorTask::Switch { timeout, leave_quorum_keys, catalog, .. } => {
+            exit_code(screen, switch::run(&clusters(catalog), timeout, leave_quorum_keys))
         }
         MirrorTask::Promote { rehearse: true, .. } => exit_code(screen, switch::rehearse(own, screen)),
         MirrorTask::Promote { force, take_archive, .. } => exit_code(screen, switch::promote(own, force, take_archive, screen)),
-        MirrorTask::Verify { source } => exit_code(screen, verify::run(&clusters(source))),
+        MirrorTask::Verify { .. } => exit_code(screen, verify::run(&clusters(CatalogFlags::default()))),
     }
 }

@@ -2,7 +2,7 @@
 //! `scripts/preflight.sh` reads it.
 
 use ringkv_config::exit;
-use ringkv_io::probe;
+use ringkv_io::host::probe;
 use std::path::Path;
 
 /// Says the facts of this host, and of a data folder where one is named; the exit code says whether a node can have its rings.

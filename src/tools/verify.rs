@@ -2,13 +2,13 @@
 //! `ringkv verify DIR --salvage TO` copies what is sound of it; `ringkv inspect FILE` says what a file is and holds.
 
 use ringkv_config::{Inspect, exit};
-use ringkv_engine::verify_folder::{FolderReport, verify_folder};
+use ringkv_engine::offline::verify_folder::{FolderReport, verify_folder};
 use ringkv_engine::{self as engine, EngineError};
+use ringkv_io::disk::folder::{HeldFolder, Purpose, hold};
+use ringkv_io::disk::trouble::explain;
 use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
-use ringkv_io::folder::{HeldFolder, Purpose, hold};
-use ringkv_io::trouble::explain;
-use ringkv_io::wakers::Wakers;
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::{Io, host};
 use std::io::Write;
 use std::path::Path;
@@ -103,7 +103,7 @@ fn try_salvage(from: &Path, to: &Path, say: Say<'_>, warn: Say<'_>) -> Result<i3
     let _held = locked(from, warn)?;
     let (source, target) = (from.to_owned(), to.to_owned());
     let (report, verified) = tried(from, warn, |io| async move {
-        let report = engine::salvage::salvage(&io, &source, &target).await?;
+        let report = engine::offline::salvage::salvage(&io, &source, &target).await?;
         let verified = verify_folder(&io, &target).await?;
         Ok((report, verified))
     })?;
@@ -123,8 +123,8 @@ fn try_salvage(from: &Path, to: &Path, say: Say<'_>, warn: Say<'_>) -> Result<i3
 
 /// Says what a file is and holds; the exit code.
 pub fn inspect(what: &Inspect, out: &mut dyn Write, warn: Say<'_>) -> i32 {
-    let (path, options) = (what.file.clone(), engine::inspect::Options { limit: what.limit, cells: what.cells });
-    let inspection = match tried(&what.file, warn, move |io| async move { engine::inspect::inspect(&io, &path, options).await }) {
+    let (path, options) = (what.file.clone(), engine::offline::inspect::Options { limit: what.limit, cells: what.cells });
+    let inspection = match tried(&what.file, warn, move |io| async move { engine::offline::inspect::inspect(&io, &path, options).await }) {
         Ok(inspection) => inspection,
         Err(_) => return exit::FAILED,
     };

@@ -1,5 +1,4 @@
-//! The protocols of ringkv: bytes to requests and replies, and back. The crate does no I/O. Programs reach it as `ringkv::wire`, and its
-//! public items keep working in every later release.
+//! The protocols of ringkv: bytes to requests and replies, and back. The crate does no I/O. It is internal to ringkv and has no stable API.
 //!
 //! A native request passes these in order; `docs/reference/protocol.md` spells out every byte:
 //!

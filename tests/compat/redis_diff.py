@@ -41,7 +41,7 @@ LAST_COMMANDS = 10
 SHOWN = 400
 # A walk that takes more pages than this has no end.
 PAGES = 10_000
-# A node in stress mode takes these paths whatever its seed and shape. `ringkv sim --stress` demands the others, too.
+# A node in stress mode takes these paths whatever its seed and shape. `cargo sim --stress` demands the others, too.
 WANTED_PATHS = ["cache missed", "caches dropped", "kept parts dropped", "flush forced", "slice ended early", "pin read"]
 
 
@@ -664,7 +664,7 @@ def check_paths(ringkv: Server) -> int:
     """Prints how often the node took each rare path. A test that never took one has not tested it."""
     answer = ringkv.ask([(b"DEBUG", b"STRESS")])[0]
     if answer.is_error:
-        raise UnusableError(shown(answer))
+        raise UnusableError(f"--stress needs a node in stress mode, which a release build lacks: {shown(answer)}")
     words = answer.leaves()
     counts = {path.decode(): int(count) for path, count in zip(words[::2], words[1::2])}
     print(", ".join(f"{path} {count}" for path, count in counts.items()))

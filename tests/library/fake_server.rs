@@ -2,9 +2,9 @@
 
 #![allow(dead_code, reason = "each test file uses its part of this")]
 
+use ringkv::base::limits::FRAME_BYTES_MAX;
 use ringkv::base::record::{Version, core_of, token_of, vnode_of};
 use ringkv::client::{ClientConfig, Routing};
-use ringkv::limits::FRAME_BYTES_MAX;
 use ringkv::wire::command::*;
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{decode_request, encode_reply, encode_reply_part};

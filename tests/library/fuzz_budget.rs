@@ -4,10 +4,10 @@
 use ringkv::base::prng::Prng;
 use ringkv::base::record::{Kind, Record, Version};
 use ringkv::cluster::gossip;
-use ringkv::cluster::hints::HintRecord;
-use ringkv::cluster::merkle::Level;
+use ringkv::cluster::repair::hints::HintRecord;
+use ringkv::cluster::repair::merkle::Level;
+use ringkv::cluster::topology::codec::encode;
 use ringkv::cluster::topology::{Change, NodeSpec, Proposal, Topology};
-use ringkv::cluster::topology_codec::encode;
 use ringkv::engine::format::block::BlockBuilder;
 use ringkv::engine::format::lz4::Packer;
 use ringkv::engine::format::manifest::{Edit, MergeRecord, TableId, TableRecord, VnodeRecord, group_blocks, header_block, put_edit};
@@ -239,12 +239,12 @@ fn no_target_falls_within_its_budget() {
     run("table_block", engine::fuzz::table_block, &[table_block()]);
     run("table", engine::fuzz::table, &table_parts());
     run("manifest", engine::fuzz::manifest, &manifests());
-    run("topology", cluster::fuzz::topology, &topologies());
+    run("topology", cluster::checks::fuzz::topology, &topologies());
     run("peer", wire::fuzz::peer, &peers());
     run("peer_repair", wire::fuzz::peer_repair, &repairs());
     run("peer_moves", wire::fuzz::peer_moves, &moves());
-    run("merkle", cluster::fuzz::merkle, &levels());
-    run("hints", cluster::fuzz::hints, &hints());
+    run("merkle", cluster::checks::fuzz::merkle, &levels());
+    run("hints", cluster::checks::fuzz::hints, &hints());
     run("gossip", gossip::fuzz::message, &gossip::fuzz::examples());
 }
 

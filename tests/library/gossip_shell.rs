@@ -4,7 +4,7 @@ use crate::common::{PATIENCE, becomes, eventually};
 use ringkv::cluster::gossip::member::{Address, Profile, Rack, State, Versions};
 use ringkv::cluster::gossip::wire::Key;
 use ringkv::cluster::gossip::{CLUSTER_UNKNOWN, Me, Timing};
-use ringkv::cluster::registry::{Member, MemberRegistry, Members};
+use ringkv::cluster::liveness::registry::{Member, MemberRegistry, Members};
 use ringkv::control::gossip::{GossipFigures, GossipSetup, to_address};
 use ringkv::control::{ControlConfig, ControlHandle, IDLE_MAX, Source, StartError, start};
 use ringkv::io::driver::Backend;

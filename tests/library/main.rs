@@ -1,4 +1,4 @@
-//! Clients, the protocol, the control core, fuzz targets and the simulator. Only `journey` starts real nodes.
+//! Clients, the protocol, the control core and fuzz targets. Only `journey` starts real nodes.
 
 #[macro_use]
 #[path = "../program/skip.rs"]
@@ -15,5 +15,4 @@ mod gossip_shell;
 mod journey;
 mod manual;
 mod protocol;
-mod simulator;
 mod tokio_client;

@@ -96,7 +96,7 @@ fn everything_of_one_node_is_restored_at_another() {
         NamespaceOptions { default_ttl: Duration::from_secs(3600), levels: "one".parse().expect("a level"), ..Default::default() };
     from.client().namespace_create_with("sessions", options).expect("it is made");
     let (mut plain, mut sessions) = (from.client(), from.client_of("sessions"));
-    let large = vec![7; ringkv::limits::VALUE_BYTES_MAX];
+    let large = vec![7; ringkv::base::limits::VALUE_BYTES_MAX];
     plain.put(b"large", &large).expect("it is stored");
     (0..2_000_u32).for_each(|n| _ = plain.put(&n.to_le_bytes(), format!("value {n}").as_bytes()).expect("it is stored"));
     plain.delete(&7_u32.to_le_bytes()).expect("it is deleted");

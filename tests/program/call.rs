@@ -4,10 +4,10 @@
 use crate::common::cluster::Cluster;
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node, eventually, one_core, two_cores};
+use ringkv::base::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX};
 use ringkv::base::prng::Prng;
 use ringkv::client::{Argument, Client, ClientConfig, ClientError, Data, Database, TimeToLive};
 use ringkv::command::table::{CommandSpec, How, Server, TABLE, find};
-use ringkv::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX};
 use ringkv::wire::call::{Item, READS};
 use ringkv::wire::command::*;
 use ringkv::wire::frame::FrameReader;

@@ -2,7 +2,9 @@
 
 use crate::common::cluster::Cluster;
 use crate::common::{Node, PATIENCE, eventually};
-use ringkv::client::{Batch, Client, ClientConfig, ClientError, Data, Json, Level, NamespaceOptions, PutItem, ScanOptions};
+use ringkv::client::{
+    Batch, Client, ClientConfig, ClientError, Condition, Data, DeleteOptions, Json, Level, NamespaceOptions, PutItem, ScanOptions,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -29,6 +31,9 @@ fn use_blocking(client: &mut Client) -> Result<(), ClientError> {
     let scan = client.scan_all(ScanOptions::default().with_prefix("key:").with_page_size(2));
     assert_eq!(scan.map(|found| found.unwrap().key).collect::<BTreeSet<_>>(), keys);
     let mut strict = client.with_namespace("strict")?;
+    strict.put(b"gone", b"soon")?;
+    strict.delete_with(b"gone", DeleteOptions { condition: Condition::IfPresent, ..DeleteOptions::default() })?;
+    assert!(strict.get(b"gone")?.is_none());
     for is_strict in [false, true] {
         let mut database = if is_strict { strict.types() } else { strict.database(0) };
         assert_eq!(database.transaction(&increments())?, vec![Data::Number(1); 60]);

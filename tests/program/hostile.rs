@@ -1,10 +1,10 @@
 //! What strangers, broken clients and hostile ones send: a typed error or a closed connection, never a dead node, never one that grows.
 
 use crate::common::{Folder, Node, PATIENCE, becomes, one_core, two_cores};
+use ringkv::base::limits::{FRAME_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX};
 use ringkv::base::prng::Prng;
 use ringkv::base::record::NAMESPACE_DEFAULT;
 use ringkv::io::host;
-use ringkv::limits::{FRAME_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX};
 use ringkv::wire::command::*;
 use ringkv::wire::frame::{FrameReader, HEADER_BYTES, header};
 use ringkv::wire::native::{decode_reply, encode_request};

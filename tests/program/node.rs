@@ -2,8 +2,8 @@
 
 use crate::common::seccomp::{forbid, renounce};
 use crate::common::{BINARY, Ended, Folder, Node, PATIENCE, Process, becomes, free_port, one_core, run, two_cores};
+use ringkv::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv::client::{Client, ClientConfig, ClientError, NamespaceChanges, PutOptions, TimeToLive};
-use ringkv::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv::wire::command::{Compression, Condition, Durability, ErrorCode, PutItem};
 use std::collections::BTreeMap;
 use std::net::TcpListener;

@@ -7,7 +7,9 @@ macro_rules! runs {
     ($($name:ident: $flags:literal,)*) => {$(
         #[test]
         fn $name() {
-            assert!(Command::new(BINARY).args(["sim", "--jobs", "1"]).args($flags.split(' ')).status().unwrap().success());
+            let simulator = std::path::Path::new(BINARY).with_file_name("ringkv-sim");
+            assert!(simulator.exists(), "the simulator is not built; run `cargo build`, or `scripts/check.sh seeds::`");
+            assert!(Command::new(simulator).args(["--jobs", "1"]).args($flags.split(' ')).status().unwrap().success());
         }
     )*};
 }

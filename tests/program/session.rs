@@ -2,9 +2,9 @@
 //! conditions that races cannot break, and a server that a client which does not read cannot make grow.
 
 use crate::common::{Folder, Node, PATIENCE, becomes, one_core, two_cores};
+use ringkv::base::limits::{CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, MULTI_KEYS_MAX};
 use ringkv::base::record::{NAMESPACE_DEFAULT, Version, core_of, token_of, vnode_of};
 use ringkv::client::{Answer, OwnedPage, OwnedValue, VersionedBytes};
-use ringkv::limits::{CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, MULTI_KEYS_MAX};
 use ringkv::wire::command::*;
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{decode_reply, encode_request};

@@ -104,7 +104,7 @@ pub(super) fn length(digits: &[u8]) -> Option<usize> {
         return None;
     }
     let number = digits.iter().fold(0usize, |sum, digit| sum * 10 + usize::from(digit - b'0'));
-    (number <= ringkv::limits::VALUE_BYTES_MAX).then_some(number)
+    (number <= ringkv::base::limits::VALUE_BYTES_MAX).then_some(number)
 }
 
 /// `len` bytes of data from `at` on and the `end` after them.

@@ -50,7 +50,7 @@ impl Protocol {
 
     /// The longest key that the protocol's servers take.
     pub fn key_bytes_max(self) -> usize {
-        if self.is_memcached() { 250 } else { ringkv::limits::KEY_BYTES_MAX }
+        if self.is_memcached() { 250 } else { ringkv::base::limits::KEY_BYTES_MAX }
     }
 
     /// How far a server of this protocol may miss a deadline, either way, in milliseconds: memcached counts in whole seconds, by a clock

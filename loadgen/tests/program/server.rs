@@ -1,10 +1,8 @@
 //! A small server for tests: the native protocol over a hash map, a thread a connection, with faults that check mode must find.
 
+use ringkv::base::limits::FRAME_BYTES_MAX;
 use ringkv::base::record::Version;
-use ringkv::limits::FRAME_BYTES_MAX;
-use ringkv::wire::command::{
-    Command, ErrorCode, ErrorReply, FEATURE_TTL_COVERS_ALL, HelloOk, LevelsAsked, Limits, List, Node, Reply, Value,
-};
+use ringkv::wire::command::{Command, ErrorCode, ErrorReply, FEATURE_TTL_COVERS_ALL, HelloOk, LevelsAsked, Limits, List, Node, Reply, Value};
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{Form, decode_request, encode_reply};
 use std::collections::HashMap;

@@ -446,7 +446,7 @@ impl Get {
 
     /// What a get has seen it brings to those that lack it.
     fn repairs(&self) -> bool {
-        self.start.planted != Some(Planted::ReadNoWriteback)
+        !Planted::ReadNoWriteback.is_in(self.start.planted)
     }
 
     fn write_back(&self, turn: &mut Turn<'_>, at: usize) {

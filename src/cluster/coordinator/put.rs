@@ -74,7 +74,7 @@ impl Put {
             start,
             phase: Phase::Asking,
             attempt: 0,
-            version: start.version.filter(|_| start.planted != Some(Planted::RetryNewStamp)),
+            version: start.version.filter(|_| !Planted::RetryNewStamp.is_in(start.planted)),
             highest: 0,
             spare: Set::default(),
             hedge_at: Mono::default(),
@@ -141,7 +141,7 @@ impl Put {
         let alive = roster.alive(turn.view);
         (self.spare, self.clocks, self.early, self.far, self.acked, self.behind) = Default::default();
         self.gone = roster.everybody().without(alive);
-        let possible = if self.start.planted == Some(Planted::HintCountedToW) { roster.everybody() } else { alive };
+        let possible = if Planted::HintCountedToW.is_in(self.start.planted) { roster.everybody() } else { alive };
         let lacking = roster.lacks(self.need_acks(), possible).or_else(|| match self.version {
             None => roster.lacks(self.need_clocks(), alive),
             Some(_) => None,
@@ -206,7 +206,7 @@ impl Put {
         let alive = roster.alive(turn.view);
         self.phase = Phase::Storing;
         self.gone = roster.everybody().without(alive);
-        if self.start.planted == Some(Planted::HintCountedToW) {
+        if Planted::HintCountedToW.is_in(self.start.planted) {
             self.acked = self.gone;
         }
         alive.iter().for_each(|at| turn.out.push(Effect::Store { to: roster.nodes[at], road: Road::Put }));
@@ -225,7 +225,7 @@ impl Put {
             }
             None => self.highest = self.highest.max(hlc),
         }
-        if from.epoch > self.start.roster.epoch() && self.start.planted != Some(Planted::OldEpochObeyed) {
+        if from.epoch > self.start.roster.epoch() && !Planted::OldEpochObeyed.is_in(self.start.planted) {
             self.early.add(at);
             self.early_epoch = self.early_epoch.max(from.epoch);
         } else {
@@ -246,11 +246,8 @@ impl Put {
     pub fn on_stored(&mut self, turn: &mut Turn<'_>, from: From, holds: Holds) {
         let Some(at) = self.position(from).filter(|_| self.phase == Phase::Storing) else { return };
         look_at_epoch(turn, &self.start.roster, from, self.start.planted);
-        let restamps = match self.start.planted {
-            Some(Planted::PutRestamps) => holds == Holds::Newer,
-            Some(Planted::DupIsSuperseded) => holds == Holds::Same,
-            _ => false,
-        };
+        let restamps = Planted::PutRestamps.is_in(self.start.planted) && holds == Holds::Newer
+            || Planted::DupIsSuperseded.is_in(self.start.planted) && holds == Holds::Same;
         if restamps && !self.answered {
             (self.version, self.attempt) = (None, self.attempt + 1);
             return self.begin_attempt(turn);

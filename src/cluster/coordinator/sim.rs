@@ -16,7 +16,7 @@ use crate::coordinator::put::{Put, PutStart};
 use crate::coordinator::{Effect, From, Levels, Outcome, Planted, Roster, Turn, View};
 use crate::quorum::Level;
 use crate::replica::{Act, Fence, Held, Replica, Seq, Side};
-use crate::takeover::{MarksOf, Move, Part, Stage, TakeOver};
+use crate::topology::takeover::{MarksOf, Move, Part, Stage, TakeOver};
 use crate::topology::{Change, NodeSpec, Proposal, Topology};
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_base::prng::{Prng, seeds};

@@ -56,9 +56,15 @@ pub enum Planted {
 }
 
 impl Planted {
+    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
+    #[inline(always)]
+    pub fn is_in(self, planted: Option<Planted>) -> bool {
+        cfg!(debug_assertions) && planted == Some(self)
+    }
+
     /// Those that a whole cluster can have.
     pub fn of(planted: Option<coordinator::Planted>) -> Option<Planted> {
-        match planted? {
+        match planted.filter(|_| cfg!(debug_assertions))? {
             coordinator::Planted::DropWithoutFence => Some(Planted::DropWithoutFence),
             coordinator::Planted::FloorLocalOnly => Some(Planted::FloorLocalOnly),
             coordinator::Planted::RepairCopyBelowFloor => Some(Planted::RepairCopyBelowFloor),
@@ -79,12 +85,12 @@ pub struct Marks {
 impl Marks {
     /// The version of an absent key, in every answer (G4).
     pub fn absent(self, planted: Option<Planted>) -> Version {
-        if planted == Some(Planted::AbsentIsVersionZero) { Version::ZERO } else { self.floor }
+        if Planted::AbsentIsVersionZero.is_in(planted) { Version::ZERO } else { self.floor }
     }
 
     /// Of a pending owner that has joined a majority of old owners with these marks, when it takes over (M2).
     pub fn inherit(self, others: impl IntoIterator<Item = Marks>, planted: Option<Planted>) -> Marks {
-        if planted == Some(Planted::FloorNotInherited) {
+        if Planted::FloorNotInherited.is_in(planted) {
             return self;
         }
         let higher = |a: Marks, b: Marks| Marks { fence: a.fence.max(b.fence), floor: a.floor.max(b.floor) };
@@ -153,7 +159,7 @@ pub(crate) fn admits(
         };
     }
     let is_repair = matches!(road, Road::Repair(id) if session == Some(id));
-    if planted == Some(Planted::RepairCopyBelowFloor) && matches!(road, Road::Repair(_)) {
+    if Planted::RepairCopyBelowFloor.is_in(planted) && matches!(road, Road::Repair(_)) {
         return Admit::Store;
     }
     let is_admitted = version > marks.fence || is_repair && version > marks.floor;
@@ -240,7 +246,7 @@ impl Follower {
     /// Whether a comparison of this scope is served: of the same epoch of the vnode; and within a session only once the fence is durable.
     pub fn serves(&self, scope: &Scope, session: Option<Session>) -> bool {
         let is_fenced = session.is_none() || self.is_fence_durable && session == self.session;
-        let is_wrong = matches!(self.planted, Some(Planted::DropWithoutFence | Planted::RepairCopyBelowFloor));
+        let is_wrong = Planted::DropWithoutFence.is_in(self.planted) || Planted::RepairCopyBelowFloor.is_in(self.planted);
         *scope == self.scope && (is_fenced || is_wrong)
     }
 
@@ -308,7 +314,7 @@ impl Follower {
             return self.answer(session, Body::Floored);
         }
         let is_ours = self.session == Some(session) && self.is_fence_durable;
-        if is_ours || self.planted == Some(Planted::DropWithoutFence) {
+        if is_ours || Planted::DropWithoutFence.is_in(self.planted) {
             self.session = Some(session);
             return FollowerEffect::PersistFloor(session.up_to);
         }
@@ -406,10 +412,10 @@ pub struct Leader {
 impl Leader {
     /// `leaves_log2`: how deep the leader's own tree is.
     pub fn new(now: Mono, plan: Plan, leaves_log2: u8, out: &mut Vec<LeaderEffect>) -> Leader {
-        let all = match plan.planted {
-            Some(Planted::FloorLocalOnly) => vec![plan.me],
-            Some(Planted::DropWithoutFence) => Vec::new(),
-            _ => plan.replicas.clone(),
+        let all = match () {
+            () if Planted::FloorLocalOnly.is_in(plan.planted) => vec![plan.me],
+            () if Planted::DropWithoutFence.is_in(plan.planted) => Vec::new(),
+            () => plan.replicas.clone(),
         };
         let mut leader = Leader { plan, phase: Phase::Fencing(all), sent: now, heard: now };
         leader.send_waiting(now, out);
@@ -479,7 +485,7 @@ impl Leader {
 
     fn move_on(&mut self, now: Mono, leaves_log2: u8, out: &mut Vec<LeaderEffect>) {
         match &self.phase {
-            Phase::Fencing(waiting) if waiting.is_empty() && self.plan.planted == Some(Planted::FloorLocalOnly) => {
+            Phase::Fencing(waiting) if waiting.is_empty() && Planted::FloorLocalOnly.is_in(self.plan.planted) => {
                 self.floor(now, vec![self.plan.me], out)
             }
             Phase::Fencing(waiting) if waiting.is_empty() && self.plan.pauses => self.phase = Phase::Fenced,

@@ -94,7 +94,7 @@ impl Topology {
                 first.extend(left_of(three.pending.unwrap_or_default()).into_iter().find(is_safe));
                 others.retain(|other| !first.contains(other));
             }
-            if planted == Some(Planted::LostPromotesSpares) {
+            if Planted::LostPromotesSpares.is_in(planted) {
                 (first, others) = (left_of(self.replicas(vnode, RF_MAX).owners), Vec::new());
             }
             if (1..RF_DEFAULT).contains(&first.len()) && !others.is_empty() {

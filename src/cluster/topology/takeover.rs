@@ -58,7 +58,7 @@ pub struct TakeOver {
 impl TakeOver {
     /// Of a part of which `old` are the owners. `is_void`: what was held before it moved is void already.
     pub fn new(part: Part, old: Vec<u64>, is_void: bool, planted: Option<Planted>) -> TakeOver {
-        let need = if planted == Some(Planted::FlipAfterOneSource) { 1 } else { majority(old.len()) };
+        let need = if Planted::FlipAfterOneSource.is_in(planted) { 1 } else { majority(old.len()) };
         let stage = if is_void { Stage::Closed } else { Stage::Void };
         let (told, joined, failed, planted) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new(), forget::Planted::of(planted));
         TakeOver { part, old, need, stage, stays: false, told, joined, failed, failures: 0, planted }

@@ -1,11 +1,11 @@
 //! Topologies through joins, leaves, replacements and moves: epochs, refusals, joint replicas, and the same bytes back.
 
 use crate::checks::fuzz;
-use crate::databases::Placement;
-use crate::majorities;
+use crate::groups::databases::Placement;
 use crate::placement::NOBODY;
 use crate::quorum::Replicas;
 use crate::topology::codec::{DecodeError, decode, encode};
+use crate::topology::majorities;
 use crate::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Seating, Standing, Topology};
 use ringkv_base::checksum::checksum;
 use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
@@ -517,7 +517,7 @@ fn groups_change_their_size_by_a_move_that_can_be_cancelled() {
     };
     let growing = resized(&in_racks("abcabc"), 5);
     assert_eq!((sizes(&growing), growing.epoch_of(0)), ([(3, 5); 2], growing.epoch()));
-    assert!((0..VNODES).all(|vnode| crate::takeover::all_takers(&growing, vnode).is_empty()), "no plain data moves");
+    assert!((0..VNODES).all(|vnode| crate::topology::takeover::all_takers(&growing, vnode).is_empty()), "no plain data moves");
     let half = done(&growing, vec![0]);
     assert_eq!(sizes(&half), [(5, 5), (3, 5)]);
     let cancelled = apply(&half, Change::Cancel).unwrap();

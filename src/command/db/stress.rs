@@ -3,8 +3,8 @@
 //! A seed shrinks the sizes at which values change their form (`size`), and makes rare events frequent (`happens`). No reply may change
 //! because of that. Rare paths count themselves (`took`), so a test knows what it has covered.
 //!
-//! The simulator turns it on for its thread with `Stress::during`. A real node has it only with `VARIABLE` in its environment. While it is
-//! off, each call costs one load and one branch.
+//! The simulator turns it on for its thread with `Stress::during`. A real node has it only with `VARIABLE` in its environment. It exists
+//! only with debug assertions: in a release build, each call is a constant.
 
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::prng::Prng;
@@ -178,7 +178,7 @@ fn with<R>(work: impl FnOnce(&Stress) -> R) -> Option<R> {
     fn of_thread<R>(work: impl FnOnce(&Stress) -> R) -> Option<R> {
         OF_THREAD.with_borrow(|stress| stress.as_deref().map(work))
     }
-    if IS_USED.load(Relaxed) { of_thread(work) } else { None }
+    if cfg!(debug_assertions) && IS_USED.load(Relaxed) { of_thread(work) } else { None }
 }
 
 #[inline(always)]

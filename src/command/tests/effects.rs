@@ -6,7 +6,7 @@ use super::mirror::{replay_row, shown};
 use crate::blocking::{record_consumers, return_members, return_to_back, return_to_front};
 use crate::db::{CommandError, Db, Done, Space};
 use crate::effects::{Mode, READONLY};
-use crate::field_expiry::remove_expired;
+use crate::hashes::field_expiry::remove_expired;
 use crate::migrate::piece::Item;
 use crate::table::words::{WORDS, row_of};
 use crate::table::{Command, Flag, TABLE};
@@ -100,7 +100,7 @@ fn every_writing_command_of_the_table_is_recorded_and_replayed() {
         }
     }
     let mut memory = prepared();
-    let mut stream = memory.run(1, |db| crate::stream::Stream::open(db, b"stream")).unwrap().unwrap().0;
+    let mut stream = memory.run(1, |db| crate::streams::stream::Stream::open(db, b"stream")).unwrap().unwrap().0;
     stream.last = Default::default();
     memory.run_as(Some(Mode::Silent), 1, |db| stream.save(db, b"stream", 0).and_then(|()| mend(db))).unwrap();
     assert_eq!((shown(&memory.mirror.row), missing.remove("mend-key")), ("MEND-KEY stream".to_owned(), true));

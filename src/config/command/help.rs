@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Change feed and regions", &["feed", "mirror", "region"]),
     ("Setup", &["config", "certs", "probe", "completion", "man"]),
     ("Data files", &["verify", "inspect"]),
-    ("Experiments", &["local", "ring", "sim"]),
+    ("Experiments", &["local", "ring"]),
 ];
 
 /// The parser of the command line. It hides clap's own list, so completions and manual pages must not use it.

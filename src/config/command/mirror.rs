@@ -25,6 +25,8 @@ pub enum MirrorTask {
         #[command(flatten)]
         flags: FollowFlags,
         #[command(flatten)]
+        catalog: CatalogFlags,
+        #[command(flatten)]
         source: SourceFlags,
     },
     /// Swap the roles of SOURCE and of its mirror at --host; no write of databases or strict namespaces is lost
@@ -38,6 +40,8 @@ pub enum MirrorTask {
         /// Switch although quorum namespaces without a link have keys, which stay in the old region
         #[arg(long)]
         leave_quorum_keys: bool,
+        #[command(flatten)]
+        catalog: CatalogFlags,
         #[command(flatten)]
         source: SourceFlags,
     },
@@ -54,7 +58,6 @@ pub enum MirrorTask {
         rehearse: bool,
     },
     /// Compare all keys of the mirror at --host with those of SOURCE, at one moment, while both serve
-    #[command(mut_arg("no_users", |arg| arg.hide(true)), mut_arg("no_settings", |arg| arg.hide(true)))]
     Verify {
         #[command(flatten)]
         source: SourceFlags,
@@ -77,16 +80,20 @@ pub struct FollowFlags {
     pub unreplayed_dir: PathBuf,
 }
 
-#[derive(Args, Clone, Debug, PartialEq, Eq)]
-pub struct SourceFlags {
-    /// Nodes of the other cluster, as in 10.1.0.5:7400,10.1.0.6:7400
-    source: String,
+#[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CatalogFlags {
     /// Do not copy users
     #[arg(long)]
     pub no_users: bool,
     /// Do not copy the settings that CONFIG GET shows
     #[arg(long)]
     pub no_settings: bool,
+}
+
+#[derive(Args, Clone, Debug, PartialEq, Eq)]
+pub struct SourceFlags {
+    /// Nodes of the other cluster, as in 10.1.0.5:7400,10.1.0.6:7400
+    source: String,
     /// Log in at SOURCE as this user [default: as at the mirror]
     #[arg(long, value_name = "NAME")]
     source_user: Option<String>,

@@ -6,7 +6,7 @@ use super::{EXCHANGE_MAX, EXCHANGES_MAX, GossipSetup, LEAVE_MAX, ROOM_BYTES, She
 use ringkv_base::limits::GOSSIP_SYNC_BYTES_MAX;
 use ringkv_base::time::Mono;
 use ringkv_io::host::{Thread, mono, spawn_thread};
-use ringkv_io::paired::{self, Bell, Pair, Stream, Watched};
+use ringkv_io::net::paired::{self, Bell, Pair, Stream, Watched};
 use ringkv_io::{SocketAddr, host};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

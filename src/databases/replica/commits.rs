@@ -10,7 +10,7 @@ use super::Replica;
 use super::timers::TICK;
 use ringkv_base::time::Mono;
 use ringkv_cluster::raft::codec::put_record;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_wire::relay::Disk;
 use std::cell::Cell;
 use std::rc::Rc;

@@ -9,7 +9,7 @@ use crate::folder::START;
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
 use ringkv_base::time::Mono;
 use ringkv_cluster::raft::message::NodeId;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use ringkv_wire::relay::Disk;
 use std::cell::Cell;
 use std::rc::Rc;

@@ -9,7 +9,7 @@ use crate::Planted;
 use crate::folder::Start;
 use ringkv_base::limits::INTERVAL_MS_MAX;
 use ringkv_base::time::Mono;
-use ringkv_cluster::lease::GRANTED;
+use ringkv_cluster::groups::lease::GRANTED;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
 use ringkv_cluster::raft::seal::Durable;
@@ -74,7 +74,7 @@ impl Replica {
 
     /// Whether the replica may vote for a log that ends at `last`, given what it may have lost in a crash.
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
-        self.state.borrow().interval.lets_vote(last) || self.planted == Some(Planted::KilledVotes)
+        self.state.borrow().interval.lets_vote(last) || Planted::KilledVotes.is_in(self.planted)
     }
 
     /// Notes that the entry at `index` ends with the engine's newest record.

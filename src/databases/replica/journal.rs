@@ -4,10 +4,10 @@ use super::{Over, Replica};
 use crate::Planted;
 use ringkv_cluster::raft::codec::{Payload, begin_batch, put_batch, read_batch};
 use ringkv_engine::format::wal::RECORD_BYTES_MAX;
-use ringkv_engine::log::Journal;
 use ringkv_engine::wal::Wal;
+use ringkv_engine::wal::log::Journal;
 use ringkv_engine::{EngineError, Seq};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::Cell;
 
 /// Writers wait while this many bytes have not been proposed yet.
@@ -127,7 +127,7 @@ impl Journal for Replica {
     }
 
     fn has_lease(&self) -> bool {
-        Replica::has_lease(self) || self.planted == Some(Planted::LeaseIgnored)
+        Replica::has_lease(self) || Planted::LeaseIgnored.is_in(self.planted)
     }
 
     fn copies(&self, seq: Seq) -> (usize, usize) {

@@ -12,13 +12,13 @@
 
 use super::Replica;
 use ringkv_base::time::Mono;
-use ringkv_cluster::lease::GRANTED;
+use ringkv_cluster::groups::lease::GRANTED;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Boxed, Class};
 use ringkv_keyspace::crossing::Crossing;
-use ringkv_keyspace::follower::{Freshness, ReadSource, Standing};
+use ringkv_keyspace::readers::follower::{Freshness, ReadSource, Standing};
 use std::cell::{Cell, OnceCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;

@@ -14,11 +14,11 @@ use crate::Planted;
 use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, IDLE_TICK_MS};
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
 use ringkv_cluster::groups::FIRST;
-use ringkv_cluster::lease::GRANTED;
+use ringkv_cluster::groups::lease::GRANTED;
 use ringkv_cluster::raft::codec::Envelope;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_engine::EngineError;
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use ringkv_wire::relay::Disk;
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -139,7 +139,7 @@ impl Replica {
             if self.has_lease() && self.setup.host.clock_trouble().is_none() {
                 self.io.bound_wall(self.io.wall_ms(), self.io.host_wall_ms() + AHEAD_MS);
             }
-        } else if self.planted != Some(Planted::OwnClock) {
+        } else if !Planted::OwnClock.is_in(self.planted) {
             self.io.bound_wall(0, hlc_ms(self.engine().clock()));
         }
     }

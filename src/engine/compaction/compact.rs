@@ -253,7 +253,7 @@ impl Tables {
     async fn carry_out(&self, mut merge: MergeRecord, memory: &impl Memory) -> Result<Merged, EngineError> {
         let (sources, inputs, seqs) = self.sources(&merge);
         let around = Around { tables: self, memory, inputs };
-        let drop_early = self.planted == Some(Planted::TombstoneDroppedEarly);
+        let drop_early = Planted::TombstoneDroppedEarly.is_in(self.planted);
         // Deadlines may have been counted by a clock that was ahead, and has been set right since.
         let expired_ms = self.expiry.counted_ms_of(around.inputs.iter()).min(self.reclaim_ms());
         let mut steps = Merge::start(sources, Rules { expired_ms, level: merge.level, drop_early }).await?;

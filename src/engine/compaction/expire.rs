@@ -202,9 +202,10 @@ impl Tables {
         let (dead, properties) = (self.expiry.dead.borrow().get(&table.record.id).copied().unwrap_or_default(), table.table.properties());
         // Databases lie last in a table, and the horizon may keep their values.
         let reclaim_ms = self.reclaim_ms_at(&table.record.last);
-        let (counted, unseen_until_ms) = match self.planted {
-            Some(Planted::RenewedCountsAsDead) => (0, reclaim_ms),
-            _ => (dead.counted, if dead.is_new { 0 } else { reclaim_ms.min(self.expiry.opened_ms.get()) }),
+        let (counted, unseen_until_ms) = if Planted::RenewedCountsAsDead.is_in(self.planted) {
+            (0, reclaim_ms)
+        } else {
+            (dead.counted, if dead.is_new { 0 } else { reclaim_ms.min(self.expiry.opened_ms.get()) })
         };
         // The last page that has begun counts as half passed.
         let pages = (properties.pages.partition_point(|page| page.first_deadline_ms <= unseen_until_ms) as f64 - 0.5).max(0.0);

@@ -11,7 +11,7 @@ use crate::table::Cause;
 use crate::{Engine, EngineError, KeyRef};
 use ringkv_base::record::{Body, NamespaceId, Record, vnode_of};
 use ringkv_io::Boxed;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 
 const NO_OTHER_COPY: &str = "this node has no other copy, and refuses those keys; ringkv cluster accept-loss serves what is left of them";
 

@@ -12,7 +12,7 @@ use crate::table::{Cause, Table, breathe};
 use crate::{Engine, EngineError};
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::{WallMs, hlc_ms};
-use ringkv_io::trouble::is_of_the_medium;
+use ringkv_io::disk::trouble::is_of_the_medium;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Bits flip in the tables of one engine. No read is wrong, few keys are refused, and the engine goes on.
 
 use super::Care;
+use crate::offline::verify_folder::verify_folder;
 use crate::store::repair::TokenRange;
 use crate::test_core::{on, open_alone};
-use crate::verify_folder::verify_folder;
 use crate::{Batch, Engine, EngineConfig, EngineError, KeyRef};
 use ringkv_base::prng::{Prng, seeds};
 use ringkv_base::record::{Kind, NAMESPACE_SYSTEM, Record, token_of};
@@ -107,7 +107,7 @@ fn flipped_bits_cost_a_few_keys_through_merges_and_restarts_until_those_are_writ
             (1..6).for_each(|which| machine.flip(engine, which, |table| prng.below(table.footer.volatile)));
             // In half of the seeds a merge meets the damage first.
             if seed % 2 == 0 {
-                crate::space::room::merge_everything(&engine.core, crate::pick::Major::AtOnce).await;
+                crate::space::room::merge_everything(&engine.core, crate::compaction::pick::Major::AtOnce).await;
                 engine.core.io.sleep(Duration::from_secs(3)).await;
             }
             scrub(engine, care).await;
@@ -213,7 +213,7 @@ fn an_unreadable_sector_costs_only_the_keys_in_it() {
             machine.0.spoil(machine.1, &newest.file.path, (newest.record.bytes - 1) * eighths / 8).unwrap();
             drop(newest);
             if meets_merge {
-                crate::space::room::merge_everything(&engine.core, crate::pick::Major::AtOnce).await;
+                crate::space::room::merge_everything(&engine.core, crate::compaction::pick::Major::AtOnce).await;
             }
             scrub(engine, care).await;
             assert_eq!(care.condition().damaged_tables, 1, "at {eighths} eighths");

@@ -22,7 +22,7 @@ use crate::lsm::vnode_set::VnodeSet;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{CLUSTER_VERSION_MIN, cluster_version};
 use ringkv_base::record::vnode_of;
-use ringkv_io::op::{Entry, OpenHow};
+use ringkv_io::driver::op::{Entry, OpenHow};
 use ringkv_io::{Boxed, Io};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

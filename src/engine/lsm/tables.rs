@@ -22,7 +22,7 @@ use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::WallMs;
 use ringkv_io::Io;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -404,7 +404,7 @@ impl Tables {
     /// The same, and awaits `pause` after each step.
     pub(crate) async fn reap_with(&self, pause: impl AsyncFn()) -> Result<(), EngineError> {
         let mut outcome = self.remove_files().await;
-        let is_careless = self.planted == Some(Planted::FrontGivenBackEarly);
+        let is_careless = Planted::FrontGivenBackEarly.is_in(self.planted);
         // A place that is not found holds everything.
         let is_front_read = |table: &TableRef<Table>| {
             !is_careless && table.table.front.is_read_below(table.table.offset_of(table.start()).unwrap_or(u64::MAX))

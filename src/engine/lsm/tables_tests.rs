@@ -18,8 +18,8 @@ use ringkv_base::record::{Body, Kind, NamespaceId, Record, Version, join, token_
 use ringkv_base::time::WallMs;
 use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::sim::{CrashSite, Faults, World};
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io};
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 //! then sets the size of its memtables and caches. An engine with a fixed budget only makes room for large values.
 
 use crate::{Engine, EngineConfig};
+use ringkv_io::executor::signal::race;
 use ringkv_io::host;
-use ringkv_io::signal::race;
 use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -172,7 +172,7 @@ mod tests {
     use crate::{Batch, KeyRef};
     use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
     use ringkv_io::Class;
-    use ringkv_io::large::LARGE_HOLDS;
+    use ringkv_io::memory::large::LARGE_HOLDS;
     use ringkv_io::sim::{Faults, World};
 
     #[test]

@@ -15,7 +15,7 @@ use crate::memory::budget::SHRINK_BYTES;
 use crate::memory::cache::CacheStats;
 use ringkv_base::prefetch::prefetch;
 use ringkv_base::record::{Kind, NamespaceId, Record, Token, vnode_of};
-use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
+use ringkv_io::memory::pages::{HUGE_PAGE_BYTES, Pages};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 

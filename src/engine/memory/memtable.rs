@@ -22,7 +22,7 @@ use ringkv_base::map::{Map, Seeded};
 use ringkv_base::prefetch::{prefetch, prefetch_lines};
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token, Version, join, vnode_of};
 use ringkv_base::time::WallMs;
-use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
+use ringkv_io::memory::pages::{HUGE_PAGE_BYTES, Pages};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -7,7 +7,7 @@
 
 use hashbrown::HashTable;
 use ringkv_base::prefetch::prefetch;
-use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
+use ringkv_io::memory::pages::{HUGE_PAGE_BYTES, Pages};
 
 /// What a lookup gives: an address in the memtable's arena.
 pub(crate) type Addr = u32;

@@ -18,7 +18,7 @@ use ringkv_base::json::quote;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::record::{Body, Version};
 use ringkv_io::Io;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use std::fmt::Write;
 use std::path::Path;
 

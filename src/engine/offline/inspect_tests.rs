@@ -106,7 +106,7 @@ fn what_is_no_file_of_a_folder_is_said_to_be_none() {
     let machine = world.add_machine(Faults::default());
     on(&world, machine, |io| async move {
         for (name, byte) in [("/empty", 0u8), ("/noise", 7)] {
-            let file = io.open(Path::new(name), ringkv_io::op::OpenHow::Create).await?;
+            let file = io.open(Path::new(name), ringkv_io::driver::op::OpenHow::Create).await?;
             if byte > 0 {
                 let mut buf = io.buf(4096);
                 buf.fill(byte);

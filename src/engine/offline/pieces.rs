@@ -16,7 +16,7 @@ use crate::table::read_range;
 use crate::wal::plan::Seen;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::collections::VecDeque;
 use std::path::Path;

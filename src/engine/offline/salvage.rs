@@ -31,7 +31,7 @@ use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX};
 use ringkv_base::record::{core_of, vnode_of};
 use ringkv_base::time::HLC_COUNTER_BITS;
 use ringkv_io::Io;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;

@@ -19,7 +19,7 @@ use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{core_of, join, token_of, vnode_of};
 use ringkv_io::Io;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use ringkv_io::sim::{MachineId, World};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -20,7 +20,7 @@ use crate::wal::replay::WalReader;
 use crate::wal::segments::segment_number;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_io::op::Entry;
+use ringkv_io::driver::op::Entry;
 use ringkv_io::{Boxed, Io};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -7,9 +7,9 @@ use crate::{Engine, EngineError};
 use ringkv_base::checksum::checksum;
 use ringkv_base::codec::Malformed;
 use ringkv_io::Boxed;
-use ringkv_io::budget::Urgency;
-use ringkv_io::buffer::Buf;
-use ringkv_io::op::OpenHow;
+use ringkv_io::disk::budget::Urgency;
+use ringkv_io::driver::op::OpenHow;
+use ringkv_io::memory::buffer::Buf;
 use std::path::PathBuf;
 
 /// The most bytes of one read or write.

@@ -25,7 +25,7 @@ use ringkv_base::limits::CORE_READS_MAX;
 use ringkv_base::record::Record;
 use ringkv_base::time::hlc_ms;
 use ringkv_io::Boxed;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Every reader of a log expands its deltas, wherever their bases lie by then.
 
-use crate::at_rest::AtRest;
 use crate::folder::recover::{NodeConfig, NodeStore};
+use crate::offline::at_rest::AtRest;
 use crate::test_core::on;
 use crate::{Batch, Engine, EngineConfig, KeyRef};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
@@ -114,7 +114,7 @@ fn offline_tools_find_bases_in_tables() {
             assert!(found.cell().as_ref().and_then(crate::format::delta::payload_of).unwrap_or_default() == value);
         }
         drop((frozen, store));
-        assert_eq!(crate::salvage::salvage(&io, Path::new("/data"), Path::new("/saved")).await.unwrap().lost, []);
+        assert_eq!(crate::offline::salvage::salvage(&io, Path::new("/data"), Path::new("/saved")).await.unwrap().lost, []);
     });
     checked.unwrap();
     assert!(values_after_crash(&world, machine, "/saved", (1, LARGE)) == written);

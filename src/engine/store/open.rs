@@ -24,7 +24,7 @@ use crate::{EngineError, Planted, Seq};
 use ringkv_base::limits::PARTITION_NAMESPACES;
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::{HybridClock, hlc_ms};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Boxed, Class, Io};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -287,7 +287,7 @@ pub(crate) fn assemble(
     ceiling: u64,
 ) -> Core {
     let planted = io.planted();
-    let above = if planted == Some(Planted::ClockRestartedLow) { 0 } else { ceiling };
+    let above = if Planted::ClockRestartedLow.is_in(planted) { 0 } else { ceiling };
     wal.raise_clock(above);
     let state = tables.manifest().state().clone();
     let has_floors = state.vnodes.iter().any(|(_, _, _, record)| record.floor > Version::ZERO);

@@ -162,7 +162,7 @@ impl Core {
         if let (Some(is_older), Some(newest)) = (durable, found)
             && self.settled(seq) > 0
         {
-            let is_planted = self.planted == Some(Planted::StaleCellShown);
+            let is_planted = Planted::StaleCellShown.is_in(self.planted);
             older = self.busy.durable_cell(place, if is_planted { self.wal.durable().saturating_sub(2) } else { self.wal.durable() });
             match &older {
                 Some(bytes) => {

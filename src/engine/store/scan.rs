@@ -14,7 +14,7 @@ use crate::{EngineError, Seq};
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_base::record::{Body, CollectionType, Kind, NamespaceId, Record, Token, Version, join, token_of};
 use ringkv_base::time::WallMs;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use std::cmp::Ordering;
 use std::rc::Rc;
 

@@ -8,7 +8,7 @@ use crate::store::batch::KeyRef;
 use ringkv_base::codec::{Reader, put_bytes};
 use ringkv_base::record::{Kind, NamespaceId, Token};
 use ringkv_io::Boxed;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 
 /// Reads that are under way together.
 const READS_AT_ONCE: usize = 16;

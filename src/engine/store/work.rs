@@ -18,7 +18,7 @@ use ringkv_base::limits::{IDLE_TICK_MS, is_of_database};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
 use ringkv_io::Boxed;
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Counts the reads and writes of tables by their cause. The cause also decides whether a read needs a permit of the disk's budget.
 
-use ringkv_io::budget::Urgency;
-use ringkv_io::signal::Signal;
+use ringkv_io::disk::budget::Urgency;
+use ringkv_io::executor::signal::Signal;
 use std::cell::Cell;
 
 /// Why a table is read or written.

@@ -17,7 +17,7 @@ use ringkv_base::limits::{BLOCK_BYTES, CHUNK_BYTES, KEY_BYTES_MAX};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version, token_of, vnode_of};
 use ringkv_io::Io;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use ringkv_io::sim::{Faults, World};
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -4,7 +4,7 @@
 
 use crate::wal::{DurableHook, FullHook, Wal, WalStats};
 use crate::{EngineError, Seq};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 

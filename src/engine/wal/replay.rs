@@ -9,8 +9,8 @@ use crate::wal::segments::{Segment, segment_number};
 use crate::{EngineError, Planted};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_io::buffer::Buf;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
+use ringkv_io::memory::buffer::Buf;
 use ringkv_io::{Boxed, File, Io};
 use std::path::Path;
 
@@ -78,7 +78,7 @@ impl WalReader {
             scans.push(scan(io, &file, &path, blocks, number, identity).await?);
             segments.push(Segment { file, path, number, blocks, seed, lap: 0, last: 0 });
         }
-        let accept_torn = planted == Some(Planted::TornTailAccepted);
+        let accept_torn = Planted::TornTailAccepted.is_in(planted);
         let plan = crate::wal::plan::plan(&scans, released, accept_torn).map_err(|gap| EngineError::Corrupt {
             file: segments[gap.at.segment].path.display().to_string(),
             offset: u64::from(gap.at.block) * BLOCK_BYTES as u64,

@@ -6,7 +6,7 @@
 use crate::format::Identity;
 use crate::format::wal::{SegmentSeed, put_segment_header};
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -4,8 +4,8 @@
 //! finished. So the bytes ahead of a get are bounded, however many cores compact. The bound is on bytes in flight and not on a rate, so
 //! the disk's speed need not be known. Permits of one urgency are granted in the order of asking.
 
+use crate::driver::op::Op;
 use crate::executor::OpFuture;
-use crate::op::Op;
 use crate::{Buf, File, Io, read_bytes, written_buffer};
 use std::io;
 use std::sync::Arc;
@@ -106,9 +106,9 @@ impl Io {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::OpenHow;
+    use crate::driver::op::OpenHow;
+    use crate::executor::wakers::Wakers;
     use crate::sim::{Faults, World};
-    use crate::wakers::Wakers;
     use std::cell::Cell;
     use std::path::Path;
     use std::rc::Rc;

@@ -3,10 +3,10 @@
 //! They keep the promises of the ring's operations: whole writes, durable ones where that is asked for, reads that are short only at
 //! the end of the file, large files removed in steps, O_DIRECT wherever the file system has it, and the same errno.
 
+use crate::disk::private::{FILE_MODE, FOLDER_MODE};
 use crate::driver::op::{Entry, OpenHow};
 use crate::driver::sys::{self, checked};
 use crate::memory::buffer::Buf;
-use crate::private::{FILE_MODE, FOLDER_MODE};
 use ringkv_base::limits::BLOCK_BYTES;
 use std::ffi::{CStr, CString};
 use std::io;

@@ -216,5 +216,6 @@ pub(crate) enum Parcelled {
     /// An open descriptor of this process.
     Os(std::os::fd::OwnedFd),
     /// A stream of the simulated world.
+    #[cfg(debug_assertions)]
     Sim(crate::sim::SimParcel),
 }

@@ -3,6 +3,7 @@
 //! An operation may take several steps (a short write goes on, a removal truncates first): all steps carry the operation's id, one at a
 //! time, and a `Flight` owns what the kernel reads or writes meanwhile.
 
+use crate::disk::private::{FILE_MODE, FOLDER_MODE};
 use crate::disk::recording::{Recorded, Recording};
 use crate::driver::Kind;
 use crate::driver::files::{PUNCH, list, open_flags};
@@ -11,7 +12,6 @@ use crate::driver::sys::{self, RawAddress, c_path};
 use crate::driver::uring::{BUFFER_GROUP, SLAB_BUFFER, UringDriver};
 use crate::memory::buffer::{Buf, Chunk};
 use crate::net::unix::UNIX_ADDRESS;
-use crate::private::{FILE_MODE, FOLDER_MODE};
 use io_uring::{cqueue, opcode, squeue, types};
 use ringkv_base::limits::BLOCK_BYTES;
 use std::ffi::CString;

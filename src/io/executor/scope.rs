@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn a_task_that_a_hook_wakes_runs_before_the_turn_of_the_core_ends() {
         run(async |io, _| {
-            let (order, hooked) = (Rc::new(RefCell::new(String::new())), Rc::new(crate::signal::Signal::new()));
+            let (order, hooked) = (Rc::new(RefCell::new(String::new())), Rc::new(crate::executor::signal::Signal::new()));
             let main = async |scope: Io| {
                 for (io, name, order, hooked) in [(&io, 'c', order.clone(), Rc::default()), (&scope, 's', order.clone(), hooked.clone())] {
                     io.set_turn_end(Box::new(move |_| {

@@ -56,6 +56,7 @@ impl Drop for HeapLedger {
 }
 
 /// What `work` allocates belongs to this machine, or to none.
+#[cfg(debug_assertions)]
 pub(crate) fn owned_by<T>(machine: Option<usize>, work: impl FnOnce() -> T) -> T {
     let before = OWNER.replace(machine);
     let result = work();
@@ -66,7 +67,7 @@ pub(crate) fn owned_by<T>(machine: Option<usize>, work: impl FnOnce() -> T) -> T
 /// Records that `old` was freed, and that `new` has so many bytes. Either may be null.
 #[inline]
 pub(super) fn record(old: *mut u8, new: *mut u8, bytes: usize) {
-    if IS_OPEN.get() {
+    if cfg!(debug_assertions) && IS_OPEN.get() {
         update(old.addr(), new.addr(), bytes);
     }
 }

@@ -22,7 +22,7 @@ use ringkv_base::record::SLOT_BITS;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{New, Write};
 use ringkv_io::Io;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_spread::map::Order;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

@@ -14,7 +14,7 @@ use ringkv_base::eviction::{Limit, Policy};
 use ringkv_command::db::Space;
 use ringkv_command::keys::{evict, evict_expiring};
 use ringkv_engine::EngineError;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_io::Class;
 use ringkv_runtime::sizes::size_refusal;
 use ringkv_wire::number::parse_i64;

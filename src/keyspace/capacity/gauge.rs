@@ -2,8 +2,8 @@
 
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_engine::Seq;
-use ringkv_engine::usage::Usage;
-use ringkv_io::signal::Signal;
+use ringkv_engine::space::usage::Usage;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 

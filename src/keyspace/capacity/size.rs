@@ -1,8 +1,8 @@
 //! Measures one part of a database, for `maxmemory` or for the limit of a strict namespace.
 //!
-//! The engine follows the bytes of keys and nodes as they are written (`ringkv_engine::usage`). This module corrects that in two ways. It
-//! adds the edits that only memory and change rows have. And it leaves out nodes that no key owns: those of collections that were deleted,
-//! have expired or have moved, and those of commands that have not committed.
+//! The engine follows the bytes of keys and nodes as they are written (`ringkv_engine::space::usage`). This module corrects that in two
+//! ways. It adds the edits that only memory and change rows have. And it leaves out nodes that no key owns: those of collections that were
+//! deleted, have expired or have moved, and those of commands that have not committed.
 
 use crate::collections::kept::Whole;
 use crate::collections::sweep::{TreeWalk, leftovers};
@@ -11,11 +11,11 @@ use crate::places::time_of;
 use ringkv_base::record::{Body, Record};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
-use ringkv_command::ends::listed_roots;
 use ringkv_command::roots_of;
+use ringkv_command::storage::ends::listed_roots;
 use ringkv_engine::EngineError;
-use ringkv_engine::store_scan::Head;
-use ringkv_engine::usage::Usage;
+use ringkv_engine::space::usage::Usage;
+use ringkv_engine::store::scan::Head;
 use ringkv_io::Class;
 use std::rc::Rc;
 use std::time::Duration;
@@ -143,7 +143,7 @@ impl DatabasePart {
         let Some(of) = head.collection else { return Ok(head.bytes as u64) };
         let open = self.shared.kept.borrow().open_head(self.index, &head.key).map(|open| (open.bytes.len(), roots_of(of, open.bytes)));
         let (bytes, roots) = match open {
-            Some((bytes, roots)) => (ringkv_engine::usage::ROW_BYTES + head.key.len() + bytes, roots),
+            Some((bytes, roots)) => (ringkv_engine::space::usage::ROW_BYTES + head.key.len() + bytes, roots),
             None if !self.has(Space::Nodes) => return Ok(head.bytes as u64),
             None => match self.engine().read(self.key(Space::Keys, &head.key)).await?.cell() {
                 Some(Record { body: Body::Collection { of, context, .. }, .. }) => (head.bytes, roots_of(of, context)),

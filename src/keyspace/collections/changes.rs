@@ -19,9 +19,9 @@ use crate::collections::ring::{Bounds, Slot};
 use crate::database::DatabasePart;
 use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version};
 use ringkv_base::time::WallMs;
+use ringkv_command::db::stress::{self, Size};
 use ringkv_command::db::{New, Space, Write, Writes};
-use ringkv_command::small::KEPT_HASH_BYTES_MIN;
-use ringkv_command::stress::{self, Size};
+use ringkv_command::storage::small::KEPT_HASH_BYTES_MIN;
 use ringkv_engine::{Batch, EngineError, Seq};
 use std::ops::Range;
 

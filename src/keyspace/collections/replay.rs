@@ -12,11 +12,11 @@ use ringkv_base::limits::CORE_READS_MAX;
 use ringkv_base::record::{Body, CollectionType, Kind, NamespaceId, Record, Token, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
-use ringkv_command::stress::{self, Path};
-use ringkv_engine::store_scan::Head as Listed;
+use ringkv_command::db::stress::{self, Path};
+use ringkv_engine::store::scan::Head as Listed;
 use ringkv_engine::{Batch, Engine, EngineError, Frozen, KeyRef};
 use ringkv_io::Io;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use std::time::Duration;
 
 /// While flushes and merges do not keep up.

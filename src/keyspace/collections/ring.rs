@@ -5,7 +5,7 @@
 //! part is stored whole once for many changes. A start reads all rows and the parts that they name, so both have a bound.
 
 use crate::collections::kept::{CollectionCache, Open, Turn};
-use ringkv_command::stress::{self, Size};
+use ringkv_command::db::stress::{self, Size};
 use ringkv_engine::Seq;
 use std::collections::{BTreeSet, VecDeque};
 

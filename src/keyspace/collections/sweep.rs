@@ -10,8 +10,8 @@ use crate::figures::Count;
 use ringkv_base::record::{Kind, Record, Token};
 use ringkv_cluster::groups::group_of;
 use ringkv_command::db::Space;
-use ringkv_command::nodes::remains_key;
-use ringkv_command::tree::child_ids;
+use ringkv_command::storage::nodes::remains_key;
+use ringkv_command::storage::tree::child_ids;
 use ringkv_engine::EngineError;
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::{Id, Stamp};
 use ringkv_feed::state::{Point, Refusal, Role, Status};
 use ringkv_io::Boxed;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;

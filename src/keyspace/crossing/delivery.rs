@@ -9,7 +9,7 @@ use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_engine::{EngineError, Planted, Seq};
 use ringkv_io::Class;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
 use ringkv_spread::outbox::{Inbox, Outbox};

@@ -6,12 +6,12 @@ use super::messages::{Read, Values};
 use crate::execution::view::View;
 use ringkv_base::map::{Seeded, Set};
 use ringkv_base::record::CollectionType;
-use ringkv_command::ahead::visit_path;
 use ringkv_command::db::Keyspace;
+use ringkv_command::db::stress;
 use ringkv_command::roots_of;
-use ringkv_command::stress;
+use ringkv_command::storage::ahead::visit_path;
+use ringkv_command::storage::tree::child_ids;
 use ringkv_command::table::CommandSpec;
-use ringkv_command::tree::child_ids;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::ops::Range;
 

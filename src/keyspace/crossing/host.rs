@@ -12,7 +12,7 @@ use crate::execution::view::{Guard, View};
 use crate::places::{Part, place_of};
 use crate::upkeep;
 use ringkv_base::record::{CollectionType, Version};
-use ringkv_command::current::committed;
+use ringkv_command::db::current::committed;
 use ringkv_command::db::{CommandError, Content, Keyspace, Space};
 use ringkv_engine::{EngineError, PREFETCH_MAX};
 use ringkv_io::Boxed;

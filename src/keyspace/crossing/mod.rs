@@ -57,7 +57,7 @@ use messages::{Message, Reply, Request};
 use ringkv_base::map::{Map, Seeded};
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_runtime::Common;
 use ringkv_spread::locks::Owner;
 use std::cell::{Cell, RefCell};

@@ -19,7 +19,7 @@ use ringkv_base::limits::VOLUMES;
 use ringkv_command::db::CommandError;
 use ringkv_command::keys::{Taken, put_copy, take};
 use ringkv_command::roots_of;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_io::{Boxed, Class};
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;

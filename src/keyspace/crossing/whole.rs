@@ -10,7 +10,7 @@ use ringkv_base::eviction::Policy;
 use ringkv_cluster::groups::{GroupId, group_of};
 use ringkv_command::db::Writes;
 use ringkv_engine::EngineError;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_io::Boxed;
 use ringkv_spread::locks::{Claim, Mode};
 use std::ops::Range;

@@ -5,7 +5,7 @@ use crate::messages::forwarded::Forwarded;
 use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_command::db::Space;
 use ringkv_io::Boxed;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 
 /// So many keys are looked at, or half as many if the job only reads. More reads at once would hold up those of other clients.
 const KEYS_MAX: usize = 8;

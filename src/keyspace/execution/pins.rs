@@ -7,7 +7,7 @@ use ringkv_base::record::{Body, Record, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{New, Page, Space};
 use ringkv_engine::EngineError;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_runtime::flow::receipt::Receipt;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Commands that run as one: a single one, a script, or all of a transaction.
 
 use ringkv_base::shorten::shorten;
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{Command, CommandSpec, How};
-use ringkv_command::words::row_of;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Fair waiting within one core. No waiter polls, and none is overtaken for ever.
 
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -4,11 +4,11 @@ use crate::database::{DatabasePart, Undrawn};
 use crate::execution::run::Attempt;
 use crate::places::{PLACES, place_of};
 use ringkv_base::time::Mono;
-use ringkv_command::current::committed;
 use ringkv_command::db::Keyspace;
-use ringkv_command::scan::PAGE_KEYS;
+use ringkv_command::db::current::committed;
+use ringkv_command::keys::scan::PAGE_KEYS;
 use ringkv_engine::EngineError;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use std::time::Duration;
 
 /// A key is drawn among so many neighbours. With one, it would be as likely as the gap before it is wide.

@@ -1,7 +1,7 @@
-//! What stress mode (`ringkv_command::stress`) does to a database between two commands.
+//! What stress mode (`ringkv_command::db::stress`) does to a database between two commands.
 
 use crate::database::DatabasePart;
-use ringkv_command::stress::{self, Path};
+use ringkv_command::db::stress::{self, Path};
 use ringkv_io::Class;
 
 impl DatabasePart {

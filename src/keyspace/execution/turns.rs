@@ -7,7 +7,7 @@ use crate::execution::queue::WaitQueue;
 use crate::places::PLACES;
 use ringkv_base::time::WallMs;
 use ringkv_engine::EngineError;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_spread::PartitionId;
 use ringkv_spread::locks::{Claim, Locks, Mode, Owner, Verdict};
 use std::cell::{Cell, OnceCell, RefCell};

@@ -2,9 +2,9 @@
 
 use crate::execution::queue::TicketGuard;
 use crate::execution::scripting::Ended;
+use ringkv_command::db::stress::{self, Path, Size};
 use ringkv_command::db::{CommandError, Done, Space};
-use ringkv_command::nodes::Subtrees;
-use ringkv_command::stress::{self, Path, Size};
+use ringkv_command::storage::nodes::Subtrees;
 use std::cell::Cell;
 use std::rc::Rc;
 

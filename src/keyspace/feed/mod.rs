@@ -22,7 +22,7 @@ use ringkv_feed::anchor::{is_time, salted};
 use ringkv_feed::id::Stamp;
 use ringkv_feed::retention::Ring;
 use ringkv_feed::state::{Role, State};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
@@ -134,6 +134,7 @@ impl Feed {
         Receipt::of(self.state_seq.get()).synced(&self.common.engine).await
     }
 
+    #[inline(always)]
     pub(crate) fn is_planted(&self, bug: Planted) -> bool {
         self.common.io.planted() == Some(bug)
     }

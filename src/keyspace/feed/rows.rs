@@ -7,7 +7,7 @@ use crate::messages::coded::Coded;
 use ringkv_base::codec::Malformed;
 use ringkv_base::record::{Body, Record};
 use ringkv_engine::EngineError;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_feed::id::{Id, Stamp};
 use ringkv_feed::page::{LongRow, PIECE_BYTES, Page, Row};
 use ringkv_feed::retention::Ring;

@@ -5,7 +5,7 @@ use crate::messages::coded::{Coded, Decoded, coded_struct};
 use crate::places::{PARTITIONS, PLACES, place_of, token_at};
 use ringkv_base::codec::Reader;
 use ringkv_base::record::{NamespaceId, Token, Version};
-use ringkv_cluster::databases::LEAP;
+use ringkv_cluster::groups::databases::LEAP;
 use ringkv_engine::{Batch, EngineError, FEED_NAMESPACES, KeyRef};
 use ringkv_feed::change::Mark;
 use ringkv_feed::id::Stamp;

@@ -5,7 +5,7 @@ use ringkv_engine::EngineError;
 use ringkv_engine::format::wal::VoidRecord;
 use ringkv_feed::retention::{Limits, SEGMENTS, Step};
 use ringkv_feed::state::Role;
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
 use std::rc::Rc;

@@ -49,15 +49,15 @@ pub trait Coded: Sized {
 #[macro_export]
 macro_rules! coded_struct {
     ($(#[$inline:meta])? $type:ident { $($field:ident),+ $(, ..$rest:expr)? }) => {
-        impl $crate::coded::Coded for $type {
+        impl $crate::messages::coded::Coded for $type {
             $(#[$inline])?
             fn put(&self, out: &mut Vec<u8>) {
-                $($crate::coded::Coded::put(&self.$field, out);)+
+                $($crate::messages::coded::Coded::put(&self.$field, out);)+
             }
 
             $(#[$inline])?
-            fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::coded::Decoded<$type> {
-                Ok($type { $($field: $crate::coded::Coded::read(reader)?),+ $(, ..$rest)? })
+            fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::messages::coded::Decoded<$type> {
+                Ok($type { $($field: $crate::messages::coded::Coded::read(reader)?),+ $(, ..$rest)? })
             }
         }
     };
@@ -67,26 +67,26 @@ macro_rules! coded_struct {
 #[macro_export]
 macro_rules! coded_enum {
     ($(#[$inline:meta])? $type:ident { $($tag:literal => $variant:ident $(($($item:ident),+))? $({ $($field:ident),+ })?),+ $(,)? }) => {
-        impl $crate::coded::Coded for $type {
+        impl $crate::messages::coded::Coded for $type {
             $(#[$inline])?
             fn put(&self, out: &mut Vec<u8>) {
                 #[allow(unreachable_patterns, reason = "some enums are sent whole")]
                 match self {
                     $($type::$variant $(($($item),+))? $({ $($field),+ })? => {
                         out.push($tag);
-                        $($($crate::coded::Coded::put($item, out);)+)?
-                        $($($crate::coded::Coded::put($field, out);)+)?
+                        $($($crate::messages::coded::Coded::put($item, out);)+)?
+                        $($($crate::messages::coded::Coded::put($field, out);)+)?
                     })+
                     _ => unreachable!(concat!("this ", stringify!($type), " is only for the cores of one node")),
                 }
             }
 
             $(#[$inline])?
-            fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::coded::Decoded<$type> {
+            fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::messages::coded::Decoded<$type> {
                 Ok(match reader.u8()? {
                     $($tag => {
-                        $($(let $item = $crate::coded::Coded::read(reader)?;)+)?
-                        $($(let $field = $crate::coded::Coded::read(reader)?;)+)?
+                        $($(let $item = $crate::messages::coded::Coded::read(reader)?;)+)?
+                        $($(let $field = $crate::messages::coded::Coded::read(reader)?;)+)?
                         $type::$variant $(($($item),+))? $({ $($field),+ })?
                     })+
                     _ => return Err(ringkv_base::codec::Malformed(concat!("an unknown ", stringify!($type)))),
@@ -100,17 +100,18 @@ macro_rules! coded_enum {
 #[macro_export]
 macro_rules! coded_as {
     ($type:ty, $other:ty, $to:expr, $from:expr) => {
-        impl $crate::coded::Coded for $type {
+        impl $crate::messages::coded::Coded for $type {
             #[inline]
             fn put(&self, out: &mut Vec<u8>) {
                 let to: fn(&$type) -> $other = $to;
-                $crate::coded::Coded::put(&to(self), out);
+                $crate::messages::coded::Coded::put(&to(self), out);
             }
 
             #[inline]
-            fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::coded::Decoded<$type> {
+            fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::messages::coded::Decoded<$type> {
                 let from: fn($other) -> Option<$type> = $from;
-                from($crate::coded::Coded::read(reader)?).ok_or(ringkv_base::codec::Malformed(concat!("an impossible ", stringify!($type))))
+                from($crate::messages::coded::Coded::read(reader)?)
+                    .ok_or(ringkv_base::codec::Malformed(concat!("an impossible ", stringify!($type))))
             }
         }
     };

@@ -1,7 +1,7 @@
 //! Sends and receives messages over a stream.
 
 use crate::messages::coded::Coded;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Io, Socket};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::conn::MOVED_BYTES_MIN;

@@ -16,7 +16,7 @@ use ringkv_base::limits::{DATABASES, VOLUMES};
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, vnode_of};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::Class;
 use ringkv_peers::stream::Stream;

@@ -19,7 +19,7 @@ use ringkv_command::migrate::rows::{put_rows, put_rows_of};
 use ringkv_command::rdb::snapshot::{Contents, put_database, survey};
 use ringkv_command::rdb::write::{FieldDeadlines, Sink};
 use ringkv_engine::Frozen;
-use ringkv_io::signal::{Signal, all};
+use ringkv_io::executor::signal::{Signal, all};
 use ringkv_io::{Class, Io};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::node::is_snapshot_name;

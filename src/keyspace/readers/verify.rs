@@ -3,13 +3,13 @@
 use crate::collections::replay::StoredPart;
 use crate::places::{Part, is_strict, volume_of};
 use crate::readers::frozen::FrozenDatabase;
-use ringkv_command::audit::fault_of;
 use ringkv_command::db::{CommandError, Db};
-use ringkv_command::scan::PAGE_KEYS;
+use ringkv_command::keys::audit::fault_of;
+use ringkv_command::keys::scan::PAGE_KEYS;
 use ringkv_engine::EngineError;
-use ringkv_engine::at_rest::AtRest;
-use ringkv_engine::recover::NodeStore;
-use ringkv_engine::verify_folder::FolderReport;
+use ringkv_engine::folder::recover::NodeStore;
+use ringkv_engine::offline::at_rest::AtRest;
+use ringkv_engine::offline::verify_folder::FolderReport;
 use ringkv_io::{Boxed, Io};
 use ringkv_spread::PartitionId;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! From when on something is due in a database: see `expiry`.
 
 use ringkv_base::time::WallMs;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::Cell;
 
 /// See the module.

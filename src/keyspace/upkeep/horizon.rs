@@ -6,7 +6,7 @@ use crate::shared::Shared;
 use ringkv_base::record::Version;
 use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_engine::Batch;
-use ringkv_engine::store_scan::Head;
+use ringkv_engine::store::scan::Head;
 use ringkv_feed::state::{Role, State};
 use ringkv_feed::window::RECLAIM_LAG_MS;
 

@@ -11,8 +11,8 @@ use ringkv_engine::format::Identity;
 use ringkv_engine::format::layout::Layout;
 use ringkv_io::driver::Backend;
 use ringkv_io::{Class, Io, SocketAddr, host, within};
-use ringkv_quorum::visit;
-use ringkv_quorum::visit::VISIT_MAX;
+use ringkv_quorum::metadata::visit;
+use ringkv_quorum::metadata::visit::VISIT_MAX;
 use std::time::Duration;
 
 /// A new node asks so many times, with a pause between: members may be starting, too.

@@ -2,10 +2,10 @@
 //! seconds, so it has a thread of its own. A node that cannot start without a name waits for it.
 
 use ringkv_base::time::Mono;
-use ringkv_cluster::registry::MemberRegistry;
+use ringkv_cluster::liveness::registry::MemberRegistry;
 use ringkv_config::{Config, HostPort, Network, exit};
 use ringkv_io::host;
-use ringkv_io::names::{main_address, route_to};
+use ringkv_io::net::names::{main_address, route_to};
 use ringkv_peers::announce::{Announcement, Announcements};
 use std::io::Write;
 use std::sync::{Arc, OnceLock};

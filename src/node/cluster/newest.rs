@@ -11,12 +11,12 @@ use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_cluster::gossip::member::Address;
 use ringkv_cluster::gossip::past::{self, Judgement, LinkGate, Memory, judge};
 use ringkv_cluster::gossip::{self, Me, Now, Timing};
-use ringkv_cluster::registry::MemberRegistry;
-use ringkv_cluster::words;
+use ringkv_cluster::liveness::registry::MemberRegistry;
+use ringkv_cluster::topology::words;
 use ringkv_config::{Config, exit};
-use ringkv_engine::recover::clock_ceiling;
+use ringkv_engine::folder::recover::clock_ceiling;
 use ringkv_io::driver::Backend;
-use ringkv_io::{SocketAddr, host, paired};
+use ringkv_io::{SocketAddr, host, net::paired};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 

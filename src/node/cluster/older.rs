@@ -5,9 +5,9 @@ use super::run_briefly;
 use crate::Failure;
 use ringkv_config::{HostPort, exit};
 use ringkv_io::driver::Backend;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_io::{SocketAddr, host};
-use ringkv_quorum::visit::{fetch_topology, is_too_old};
+use ringkv_quorum::metadata::visit::{fetch_topology, is_too_old};
 use std::time::Duration;
 
 /// A node that takes longer counts as down. If it is too old, its gossip and its links are refused later.

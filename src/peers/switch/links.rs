@@ -15,7 +15,7 @@ use ringkv_base::drill;
 use ringkv_base::limits::{LINK_CONNECT_MS_MAX, LINKS_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_cluster::pulse::{Beat, LOOK_EVERY, Patience, stretch};
+use ringkv_cluster::liveness::pulse::{Beat, LOOK_EVERY, Patience, stretch};
 use ringkv_io::{Chunk, Class, Io, Socket, SocketAddr};
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};

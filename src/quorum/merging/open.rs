@@ -6,7 +6,7 @@ use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::record::{Body, NamespaceId, Record, Token};
 use ringkv_conflict::state::State;
-use ringkv_engine::store_fields::Tenure;
+use ringkv_engine::store::fields::Tenure;
 use ringkv_engine::{EngineError, KeyRef, Seq};
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::locks::KeyLocks;

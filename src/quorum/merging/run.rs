@@ -14,7 +14,7 @@ use ringkv_conflict::merge::merge;
 use ringkv_conflict::policy::Policy;
 use ringkv_conflict::state::ShareCell;
 use ringkv_engine::KeyRef;
-use ringkv_io::signal::{Either, either};
+use ringkv_io::executor::signal::{Either, either};
 use ringkv_io::within;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::pace;
@@ -167,7 +167,7 @@ impl Merging {
     }
 
     fn planted(&self) -> Option<Planted> {
-        match self.cluster.as_ref()?.planted? {
+        match self.cluster.as_ref()?.planted.filter(|_| cfg!(debug_assertions))? {
             coordinator::Planted::PlainVersionVectors => Some(Planted::PlainVersionVectors),
             coordinator::Planted::DotUsedTwice => Some(Planted::DotUsedTwice),
             coordinator::Planted::RemoveTakesUnseen => Some(Planted::RemoveTakesUnseen),

@@ -11,7 +11,7 @@ use ringkv_base::record::{NamespaceId, Token, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{Levels, Outcome};
 use ringkv_engine::KeyRef;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_wire::call::{Item, items};
 use ringkv_wire::command::{ErrorCode, Level, Page, Reply, Request, Scan, ScanEntry};
 use ringkv_wire::native::encode_reply;

@@ -5,7 +5,7 @@
 use super::Merging;
 use super::sync::{KNOWS_LINK, Work};
 use ringkv_base::record::{NamespaceId, Version, core_of};
-use ringkv_cluster::forget::leads;
+use ringkv_cluster::repair::forget::leads;
 use ringkv_conflict::tidy;
 use ringkv_engine::KeyRef;
 use ringkv_regions::Planted;
@@ -64,7 +64,7 @@ impl Merging {
             self.witnesses(namespace, vnode).filter(|_| !self.is_ending())?;
             let began = self.io.read_clock();
             let (keys, next) = self.engine.keys_with_fields(namespace, from).await.ok()?;
-            ringkv_io::signal::all(keys.chunks(8).map(|some| self.tidy_keys(namespace, some, is_clean)).collect()).await;
+            ringkv_io::executor::signal::all(keys.chunks(8).map(|some| self.tidy_keys(namespace, some, is_clean)).collect()).await;
             self.io.sleep((self.io.read_clock().since(began) * REST_TIMES).min(rest_max / 8)).await;
             let Some(next) = next else { return Some(()) };
             from = next;

@@ -9,13 +9,13 @@ use ringkv_base::limits::{LINK_CONNECT_MS_MAX, RF_DEFAULT, WORDS_BYTES_MAX};
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::takeover::Move;
 use ringkv_cluster::topology::Outage;
 use ringkv_cluster::topology::settings::Work;
+use ringkv_cluster::topology::takeover::Move;
+use ringkv_cluster::topology::words::{Asked, Words};
 use ringkv_cluster::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Topology};
-use ringkv_cluster::words::{Asked, Words};
-use ringkv_cluster::{majorities, takeover, topology_codec, words};
-use ringkv_io::signal::all;
+use ringkv_cluster::{topology::codec as topology_codec, topology::majorities, topology::takeover, topology::words};
+use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, SocketAddr};
 use ringkv_peers::bridge::name_of;
 use ringkv_peers::links::At;
@@ -164,7 +164,7 @@ impl Cluster {
 
     /// The change as it is proposed while some nodes are down, and the end of a sentence about what that costs.
     fn around_the_dead(&self, topology: &Topology, change: Change) -> Result<(Change, String), String> {
-        let avoids = !matches!(self.planted, Some(Planted::PlacesOnDead | Planted::MajorityNotAsked));
+        let avoids = !Planted::PlacesOnDead.is_in(self.planted) && !Planted::MajorityNotAsked.is_in(self.planted);
         let down = Vec::from_iter(topology.nodes().iter().map(|node| node.spec.id).filter(|node| avoids && !self.is_alive(*node)));
         let (names, loses) = (Vec::from_iter(down.iter().map(u64::to_string)).join(", "), words::loses(topology, &change));
         let around = change.clone().around(Outage { down, has_singles: self.has_singles() });
@@ -323,7 +323,7 @@ impl Cluster {
 
     /// The change leaves a live majority everywhere. A newcomer counts as up once gossip has heard of it.
     pub(crate) fn check_majorities(&self, ours: &Topology, change: &Change) -> Result<(), String> {
-        if self.planted == Some(Planted::MajorityNotAsked) {
+        if Planted::MajorityNotAsked.is_in(self.planted) {
             return Ok(());
         }
         let is_known = |node| if ours.index_of(node).is_some() { !self.links.is_connecting(node) } else { !self.is_unheard_of(node) };

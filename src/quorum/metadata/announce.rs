@@ -3,7 +3,7 @@
 
 use crate::cluster::Cluster;
 use ringkv_base::time::Mono;
-use ringkv_cluster::registry::MemberRegistry;
+use ringkv_cluster::liveness::registry::MemberRegistry;
 use ringkv_io::Class;
 use ringkv_peers::announce::Announcement;
 use ringkv_runtime::errand::Errand;

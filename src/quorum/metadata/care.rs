@@ -2,8 +2,8 @@
 
 use crate::cluster::Cluster;
 use ringkv_base::time::Mono;
-use ringkv_cluster::words::CareWord;
-use ringkv_io::signal::all;
+use ringkv_cluster::topology::words::CareWord;
+use ringkv_io::executor::signal::all;
 use ringkv_peers::links::At;
 use ringkv_runtime::Common;
 use ringkv_wire::peer_moves::MoveMessage;

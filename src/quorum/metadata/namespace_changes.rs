@@ -1,17 +1,17 @@
 //! Changes of a cluster's table of namespaces, on core 0 of any node.
 //!
 //! Two changes must not miss each other: both could give the same id to a new namespace. So a majority of the members decides which table
-//! follows the present one (`ringkv_cluster::decide`). The decided table then spreads by its version (`decisions`).
+//! follows the present one (`ringkv_cluster::topology::decide`). The decided table then spreads by its version (`decisions`).
 
 use crate::cluster::Cluster;
 use crate::metadata::decisions::{NAMESPACES_DECISION_KEY, read_namespaces, store_register};
 use crate::metadata::proposer::{ANSWER_MAX, Subject, TICK};
 use crate::serving::replicate::refusal_of;
 use ringkv_base::time::Mono;
-use ringkv_cluster::decide::{self, Outcome, Step};
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::FOUNDING_EPOCH;
-use ringkv_io::signal::all;
+use ringkv_cluster::topology::decide::{self, Outcome, Step};
+use ringkv_io::executor::signal::all;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable};

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_base::time::WallMs;
-use ringkv_cluster::registry::{Marks, MemberRegistry};
+use ringkv_cluster::liveness::registry::{Marks, MemberRegistry};
 use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
 use ringkv_io::Class;
 use ringkv_runtime::plan::ClusterPlan;
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
     use ringkv_base::time::hlc_ms;
     use ringkv_engine::EngineConfig;
-    use ringkv_engine::recover::{NodeConfig, NodeStore};
+    use ringkv_engine::folder::recover::{NodeConfig, NodeStore};
     use ringkv_io::sim::{Faults, World};
     use std::path::Path;
 

@@ -1,10 +1,10 @@
-//! Drives one Paxos proposal (`ringkv_cluster::decide`) on core 0: sends its questions, and gathers the answers.
+//! Drives one Paxos proposal (`ringkv_cluster::topology::decide`) on core 0: sends its questions, and gathers the answers.
 
 use crate::cluster::Cluster;
 use ringkv_base::time::Mono;
-use ringkv_cluster::decide::{Answer, Ask, Effect, Outcome, Proposer};
+use ringkv_cluster::topology::decide::{Answer, Ask, Effect, Outcome, Proposer};
 use ringkv_io::Class;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_peers::links::At;
 use ringkv_wire::peer_moves::MoveMessage;
 use std::cell::RefCell;

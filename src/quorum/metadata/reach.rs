@@ -3,7 +3,7 @@
 //! follows (`moves::keep_relocating`), for those who start later and for clients.
 
 use ringkv_base::record::core_of;
-use ringkv_cluster::registry::Members;
+use ringkv_cluster::liveness::registry::Members;
 use ringkv_cluster::topology::Topology;
 use ringkv_io::SocketAddr;
 
@@ -74,7 +74,7 @@ impl Reach {
 mod tests {
     use super::*;
     use ringkv_cluster::gossip::member::{Address, Profile, Rack, State, Versions};
-    use ringkv_cluster::registry::Member;
+    use ringkv_cluster::liveness::registry::Member;
     use ringkv_cluster::topology::NodeSpec;
 
     fn topology() -> Topology {

@@ -13,7 +13,7 @@ use ringkv_base::codec::Malformed;
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_base::time::Mono;
 use ringkv_engine::{Batch, EngineError, KeyRef};
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, host};
 use ringkv_runtime::Common;
 use ringkv_runtime::errand::Errand;

@@ -6,7 +6,7 @@ use ringkv_base::time::WallMs;
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
 use ringkv_cluster::gossip::wire::{Key, RESTORES_MAX};
 use ringkv_cluster::topology::Topology;
-use ringkv_cluster::topology_codec;
+use ringkv_cluster::topology::codec as topology_codec;
 use ringkv_io::{Boxed, Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};

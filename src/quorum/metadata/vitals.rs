@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use ringkv_base::time::Mono;
 use ringkv_io::Class;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::health::Members;

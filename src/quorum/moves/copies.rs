@@ -5,7 +5,7 @@
 
 use super::{DECIDE_MAX, lives};
 use crate::cluster::Cluster;
-use ringkv_cluster::takeover::steward;
+use ringkv_cluster::topology::takeover::steward;
 use ringkv_cluster::topology::{Change, Topology};
 use std::rc::Rc;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use crate::moves::progress::Progress;
 use ringkv_base::record::NamespaceId;
-use ringkv_cluster::decide::{Accepted, Acceptor, Register};
-use ringkv_cluster::forget::Marks;
-use ringkv_cluster::takeover::{Part, Stage, TakeOver};
+use ringkv_cluster::repair::forget::Marks;
+use ringkv_cluster::topology::decide::{Accepted, Acceptor, Register};
+use ringkv_cluster::topology::takeover::{Part, Stage, TakeOver};
 use ringkv_wire::peer::Refusal;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::REPAIR_PAGE_BYTES;
 use ringkv_base::record::{Body, Kind, NamespaceId, Version};
 use ringkv_base::time::WallMs;
-use ringkv_engine::store_repair::{ListMax, TokenRange};
+use ringkv_engine::store::repair::{ListMax, TokenRange};
 use ringkv_engine::{Cause, EngineError};
 use ringkv_regions::accord::Told;
 use ringkv_regions::backlog::ScanStep;

@@ -10,10 +10,10 @@ mod sessions;
 use crate::cluster::Cluster;
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Record, Version};
 use ringkv_base::time::Mono;
-use ringkv_cluster::forget::SessionId;
+use ringkv_cluster::repair::forget::SessionId;
 use ringkv_engine::format::{parse_place, unescape};
 use ringkv_engine::{KeyRef, Seq};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Class, Io};
 use ringkv_regions::Planted;
 use ringkv_regions::accord::{Accord, Told};
@@ -89,7 +89,7 @@ impl Sinks {
     /// The region in the versions of a namespace (S2). `None`: it has never had a sink, so no version names one.
     #[inline]
     pub(crate) fn region(&self, namespace: NamespaceId) -> Option<u16> {
-        let is_named = self.planted != Some(Planted::VersionWithoutRegion);
+        let is_named = !Planted::VersionWithoutRegion.is_in(self.planted);
         self.ties.borrow().get(&namespace).map(|ties| if is_named { ties.own.region } else { 0 })
     }
 
@@ -129,11 +129,8 @@ impl Cluster {
         sinks.sittings.borrow_mut().retain(|(namespace, _), ended| ended.is_none() || all.contains_key(namespace));
         let mut backlog = sinks.backlog.borrow_mut();
         backlog.retain_namespaces(|namespace| all.contains_key(&namespace));
-        let forgets = match sinks.planted {
-            Some(Planted::RestartOwesNothing) => !sinks.has_started.get(),
-            Some(Planted::NewOwnerOwesNothing) => sinks.has_started.get() && ids.start() != ids.end(),
-            _ => false,
-        };
+        let forgets = Planted::RestartOwesNothing.is_in(sinks.planted) && !sinks.has_started.get()
+            || Planted::NewOwnerOwesNothing.is_in(sinks.planted) && sinks.has_started.get() && ids.start() != ids.end();
         for (&namespace, ties) in all.range(ids.clone()) {
             let owed = Vec::from_iter(ties.sinks.iter().filter(|sink| sink.kind != SinkKind::Loader).map(|sink| (sink.id, sink.kind)));
             let is_ours = |vnode: &u32| self.owner(self.first_token(*vnode)) == self.core() && self.has_copy(namespace, *vnode);
@@ -161,11 +158,9 @@ impl Cluster {
     }
 
     fn add_debt(&self, key: KeyRef<'_>, cell: &Cell<'_>, seq: Seq) {
-        let is_left_out = match self.sinks.planted {
-            Some(Planted::OnlyFirstReplicaOwes) => self.roster(key.namespace, key.token).owners().first() != Some(&self.me),
-            Some(Planted::NoRelay) => Some(cell.record.newest().region()) != self.sinks.region(key.namespace),
-            _ => false,
-        };
+        let is_left_out = Planted::OnlyFirstReplicaOwes.is_in(self.sinks.planted)
+            && self.roster(key.namespace, key.token).owners().first() != Some(&self.me)
+            || Planted::NoRelay.is_in(self.sinks.planted) && Some(cell.record.newest().region()) != self.sinks.region(key.namespace);
         if !is_left_out {
             self.sinks.backlog.borrow_mut().owe((key.namespace, self.engine.vnode_of(key)), cell, seq, self.now_ms());
         }

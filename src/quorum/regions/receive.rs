@@ -9,8 +9,8 @@ use crate::serving::shares::first;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, core_of, join, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{BEHIND_RETRY, Roster};
-use ringkv_cluster::forget::{Admit, Road, admits_cell};
-use ringkv_engine::store_repair::FoundCell;
+use ringkv_cluster::repair::forget::{Admit, Road, admits_cell};
+use ringkv_engine::store::repair::FoundCell;
 use ringkv_engine::{Cause, EngineError, Versions};
 use ringkv_io::{Class, within};
 use ringkv_regions::Planted;
@@ -61,7 +61,7 @@ struct Votes {
 
 impl Votes {
     fn fate(&self, planted: Option<Planted>) -> Fate {
-        let level = if planted == Some(Planted::ConfirmedByOne) { Level::One } else { Level::Quorum };
+        let level = if Planted::ConfirmedByOne.is_in(planted) { Level::One } else { Level::Quorum };
         let is_met = |fates: &[Fate]| {
             self.roster.lacks_writers(level, |node| self.said.iter().any(|(from, fate)| *from == node && fates.contains(fate))).is_none()
         };
@@ -215,7 +215,7 @@ impl Cluster {
             });
             fates.push(match verdict {
                 None => Fate::Failed,
-                Some((Admit::RefuseFenced, _) | (_, Admit::RefuseFenced)) if self.sinks.planted == Some(Planted::RefusalConfirms) => {
+                Some((Admit::RefuseFenced, _) | (_, Admit::RefuseFenced)) if Planted::RefusalConfirms.is_in(self.sinks.planted) => {
                     Fate::Held
                 }
                 Some((Admit::RefuseFenced, _) | (_, Admit::RefuseFenced)) => Fate::Fenced,
@@ -237,7 +237,7 @@ impl Cluster {
         let clock = self.engine.with_clock(|clock| clock.clone());
         let stored = |seq| {
             owed.iter().for_each(|(key, cell)| self.owe(*key, cell, seq));
-            if self.sinks.planted == Some(Planted::ClockNotRaised) {
+            if Planted::ClockNotRaised.is_in(self.sinks.planted) {
                 self.engine.with_clock(|raised| *raised = clock);
             }
         };
@@ -252,7 +252,7 @@ impl Cluster {
         let told = self.moves.told(self.epoch(), pair.1, pair.0, self.rf(pair.0)).ok()?;
         let marks = self.forget.marks(&self.engine, pair).0.inherit([told], None);
         let held = held.filter(|held| !self.engine.may_forget(pair.0, pair.1, held));
-        let fence = if self.sinks.planted == Some(Planted::ShippedPassesFence) { Version::MAX } else { shipped.fence };
+        let fence = if Planted::ShippedPassesFence.is_in(self.sinks.planted) { Version::MAX } else { shipped.fence };
         Some(admits_cell(
             parts(&shipped.cell.record),
             Road::Shipped { fence },
@@ -274,7 +274,7 @@ impl Cluster {
     /// Whether a write of this level must wait for other regions. This node may not have heard of a link, so it always asks the owners.
     #[inline]
     pub(crate) fn awaits_regions(&self, level: Level) -> bool {
-        level == Level::EACH_QUORUM && self.sinks.planted != Some(Planted::EachQuorumDoesNotWait)
+        level == Level::EACH_QUORUM && !Planted::EachQuorumDoesNotWait.is_in(self.sinks.planted)
     }
 
     /// Ends an admitted write that a quorum has stored here.

@@ -4,7 +4,7 @@ use super::Pair;
 use crate::cluster::Cluster;
 use ringkv_base::limits::REPAIR_ANSWER_MS_MAX;
 use ringkv_base::record::Version;
-use ringkv_cluster::forget::{Body, Marks, Message, Refusal, Session};
+use ringkv_cluster::repair::forget::{Body, Marks, Message, Refusal, Session};
 use ringkv_regions::Planted;
 use ringkv_regions::accord::Situation;
 use ringkv_regions::ties::{SinkKind, stamp_of};
@@ -73,7 +73,7 @@ impl Cluster {
         let is_used = *body == Body::Fence && stamp_of(marks.fence) != 0 && marks.fence == session.up_to && current != Some(session.id);
         match () {
             () if !self.fits_ties(pair, session.up_to) => Some(Refusal::NoSession),
-            () if is_used && self.sinks.planted != Some(Planted::FenceUsedTwice) => Some(Refusal::Behind),
+            () if is_used && !Planted::FenceUsedTwice.is_in(self.sinks.planted) => Some(Refusal::Behind),
             () => None,
         }
     }
@@ -102,7 +102,7 @@ impl Cluster {
         let (sinks, barrier) = (&self.sinks, self.sinks.backlog.borrow().barrier());
         let has_passed =
             || [SinkKind::Archive, SinkKind::Consumer].iter().all(|kind| sinks.backlog.borrow().has_passed(pair, barrier, Some(*kind)));
-        let is_hasty = sinks.planted == Some(Planted::FloorBeforeArchives);
+        let is_hasty = Planted::FloorBeforeArchives.is_in(sinks.planted);
         stamp_of(fence) == 0 || is_hasty || self.io.within(self.patience(), sinks.confirmed.until(has_passed)).await.is_some()
     }
 
@@ -122,7 +122,7 @@ impl Cluster {
     pub(crate) async fn await_drained_regions(&self, pair: Pair, fence: Version) -> bool {
         let until = self.io.now().plus(self.patience());
         while self.io.now() < until && !self.is_outdone(pair, fence) && !self.is_ending() {
-            let is_hasty = self.sinks.planted == Some(Planted::FloorWithoutRegions);
+            let is_hasty = Planted::FloorWithoutRegions.is_in(self.sinks.planted);
             if is_hasty || self.sinks.ties(pair.0).is_none_or(|ties| self.sinks.accord.borrow().are_drained(pair, &ties, fence)) {
                 return true;
             }

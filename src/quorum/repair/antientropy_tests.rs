@@ -4,10 +4,10 @@ use crate::repair::antientropy::{admit, list, marks, page_for, read, write};
 use crate::repair::hashing::Trees;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Kind, Record, Token, Version, token_of, vnode_of};
-use ringkv_cluster::forget::{Road, admits_cell};
+use ringkv_cluster::repair::forget::{Road, admits_cell};
 use ringkv_cluster::repair::{Answer, Ask, Effect, Exchange, Outcome, Scope, Serve, serve};
-use ringkv_engine::recover::{NodeConfig, NodeStore};
-use ringkv_engine::store_repair::{ListMax, TokenRange};
+use ringkv_engine::folder::recover::{NodeConfig, NodeStore};
+use ringkv_engine::store::repair::{ListMax, TokenRange};
 use ringkv_engine::{Batch, Cause, Engine, EngineConfig, EngineError, KeyRef};
 use ringkv_io::Io;
 use ringkv_io::sim::{Faults, World};
@@ -160,7 +160,7 @@ async fn cells(side: &Side, io: &Io) -> Vec<(Vec<u8>, Version, Version, u64)> {
     let range = TokenRange { namespace: 1, first, last: first + ((1 << 62) - 1) };
     let list = side.engine.list_cells(range, None, ListMax::of(1 << 30), io.wall_ms()).await.unwrap();
     assert!(list.stopped_at.is_none());
-    let facts = |listed: ringkv_engine::store_repair::ListedCell| {
+    let facts = |listed: ringkv_engine::store::repair::ListedCell| {
         (listed.place, listed.cell.version, listed.cell.expiry.version, listed.cell.expiry.deadline_ms)
     };
     list.cells.into_iter().map(facts).collect()

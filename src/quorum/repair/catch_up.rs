@@ -8,9 +8,9 @@ use crate::cluster::Cluster;
 use crate::repair::Comparison;
 use crate::repair::trees::{Events, PEER_COMPARISONS, Peer};
 use ringkv_base::record::{NamespaceId, core_of};
-use ringkv_cluster::catch_up::Due;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::repair_plan::Pair;
+use ringkv_cluster::repair::catch_up::Due;
+use ringkv_cluster::repair::plan::Pair;
 use ringkv_io::Class;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,7 +25,7 @@ const FREE_BYTES: usize = 16 * 1024;
 
 /// Begins to catch up when the core starts.
 pub(crate) fn start(cluster: &Rc<Cluster>) {
-    cluster.repair.catch_up.is_on.set(cluster.planted != Some(Planted::RepairOff));
+    cluster.repair.catch_up.is_on.set(!Planted::RepairOff.is_in(cluster.planted));
     cluster.catch_up_after_move(0);
 }
 

@@ -18,11 +18,11 @@ use crate::repair::{CREDIT_EVERY, Comparison, credit};
 use ringkv_base::limits::{REPAIR_ANSWER_MS_MAX, REPAIR_PAGE_BYTES};
 use ringkv_base::record::NamespaceId;
 use ringkv_cluster::coordinator;
-use ringkv_cluster::forget::{
+use ringkv_cluster::repair::forget::{
     Body as Says, FollowerEffect, Leader, LeaderEffect, Message, Plan, Refusal, Session, SessionId, Void, leads, up_to,
 };
+use ringkv_cluster::repair::plan::Pair as Compared;
 use ringkv_cluster::repair::{Effect, Scope};
-use ringkv_cluster::repair_plan::Pair as Compared;
 use ringkv_cluster::topology::settings::Work;
 use ringkv_io::Class;
 use ringkv_peers::links::At;
@@ -59,7 +59,7 @@ impl Cluster {
 /// Begins to forget, for as long as the shard lives. Before anything is taken in.
 pub(crate) fn start(cluster: &Rc<Cluster>) {
     cluster.forget.highest.set(cluster.engine.highest_fence());
-    if cluster.planted == Some(coordinator::Planted::RepairOff) {
+    if coordinator::Planted::RepairOff.is_in(cluster.planted) {
         return;
     }
     let cluster = cluster.clone();
@@ -166,7 +166,7 @@ impl<'a> Sitting<'a> {
         let mut leader = Leader::new(io.now(), self.plan.clone(), depth, &mut out);
         let (mut credited, mut allowance, mut has_dwelt) = (io.now(), BURST_BYTES, false);
         let (pair, fence) = ((self.plan.scope.namespace, self.plan.scope.vnode), self.plan.session.up_to);
-        let compares_early = cluster.sinks.planted == Some(Planted::ComparesBeforeDrained);
+        let compares_early = Planted::ComparesBeforeDrained.is_in(cluster.sinks.planted);
         cluster.say_fence(pair, fence, false);
         loop {
             if leader.is_paused() {

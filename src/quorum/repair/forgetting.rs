@@ -5,9 +5,9 @@ use ringkv_base::metrics::{Meaning, Report, counter, gauge, peak};
 use ringkv_base::record::{NamespaceId, Record, Version};
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
 use ringkv_cluster::coordinator;
-use ringkv_cluster::forget::{Admit, Follower, Marks, Planted, Road, Session, SessionId, admits_cell};
-use ringkv_cluster::merkle::Digest;
 use ringkv_cluster::repair::Scope;
+use ringkv_cluster::repair::forget::{Admit, Follower, Marks, Planted, Road, Session, SessionId, admits_cell};
+use ringkv_cluster::repair::merkle::Digest;
 use ringkv_cluster::replica::Held;
 use ringkv_engine::Engine;
 use ringkv_runtime::plan::ForgetTimes;
@@ -187,7 +187,7 @@ impl Forgetting {
         let road = match session {
             Some(session) => Road::Repair(session.id),
             // Nobody keeps the copies of sessions apart from others.
-            None if self.planted == Some(Planted::RepairCopyBelowFloor) => Road::Repair(SessionId { number: 0, leader: 0 }),
+            None if Planted::RepairCopyBelowFloor.is_in(self.planted) => Road::Repair(SessionId { number: 0, leader: 0 }),
             None => Road::Copy,
         };
         admits_cell(cell, road, marks, current, held, self.planted)

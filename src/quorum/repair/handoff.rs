@@ -1,6 +1,6 @@
-//! Hinted handoff on one core: a write that a replica missed is kept in a log, and sent when the replica is back. `ringkv_cluster::hints`
-//! decides which hints are kept, and in which order and at what rate they are sent. `ringkv_engine::hint_log` stores them. This module does
-//! the I/O.
+//! Hinted handoff on one core: a write that a replica missed is kept in a log, and sent when the replica is back.
+//! `ringkv_cluster::repair::hints` decides which hints are kept, and in which order and at what rate they are sent.
+//! `ringkv_engine::hint_log` stores them. This module does the I/O.
 //!
 //! A hint is a `Store` message with `Road::Hint`. It is encoded when it is kept, and gets the current epoch when it is sent. It is dropped
 //! when the replica holds the write or will never want it. After any other answer, or none, it is sent again later. No request waits for a
@@ -11,7 +11,7 @@ use crate::repair::hints::Handoff;
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_base::record::{Record, token_of, vnode_of};
-use ringkv_cluster::hints::HintRecord;
+use ringkv_cluster::repair::hints::HintRecord;
 use ringkv_peers::links::At;
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::peer::{Head, Message, Place, Road, decode, encode};

@@ -3,7 +3,7 @@
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::{HINT_LOG_BYTES_MAX, HINT_SEGMENT_BYTES};
 use ringkv_base::time::Mono;
-use ringkv_cluster::hints::{Figures, HintRecord, Hints, Limits};
+use ringkv_cluster::repair::hints::{Figures, HintRecord, Hints, Limits};
 use ringkv_engine::EngineError;
 use ringkv_engine::format::Identity;
 use ringkv_engine::hint_log::{HintLog, HintLogConfig};

@@ -6,9 +6,9 @@ use crate::repair::antientropy::{admit, token_in, write};
 use crate::repair::trees::add;
 use crate::serving::replicate::PACE_MAX;
 use ringkv_base::record::{Record, Token};
-use ringkv_cluster::forget::{Admit, Session};
+use ringkv_cluster::repair::forget::{Admit, Session};
 use ringkv_cluster::repair::{CellCopy, Place, Scope};
-use ringkv_engine::store_repair::is_head;
+use ringkv_engine::store::repair::is_head;
 use ringkv_engine::{EngineError, Ingest};
 use ringkv_runtime::flow::pace;
 

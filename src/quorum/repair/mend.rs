@@ -16,8 +16,8 @@ use ringkv_cluster::repair::mend::{Evidence, Step, step, weigh};
 use ringkv_cluster::topology::NodeState;
 use ringkv_engine::LostRange;
 use ringkv_engine::format::parse_cell;
-use ringkv_engine::store_repair::{TokenRange, check_copy};
-use ringkv_io::signal::{all, race};
+use ringkv_engine::store::repair::{TokenRange, check_copy};
+use ringkv_io::executor::signal::{all, race};
 use ringkv_runtime::errand::Errand;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -96,7 +96,7 @@ pub(super) async fn keep_mending(cluster: Rc<Cluster>) {
 /// The dead nodes that the operator is removing. Their moves may wait for this replica, so it must not wait for them.
 fn given_up(cluster: &Cluster, gone_since: &mut BTreeMap<u64, Mono>) -> Vec<u64> {
     let (topology, now) = (cluster.topology(), cluster.io.now());
-    let gives_up = cluster.planted != Some(Planted::MoveWaitsForDamage);
+    let gives_up = !Planted::MoveWaitsForDamage.is_in(cluster.planted);
     let leaving = topology.nodes().iter().filter(|node| gives_up && node.state == NodeState::Leaving).map(|node| node.spec.id);
     *gone_since = leaving.filter(|node| cluster.is_gone(*node)).map(|node| (node, gone_since.get(&node).copied().unwrap_or(now))).collect();
     gone_since.iter().filter(|(_, since)| now.since(**since) >= GIVEN_UP_AFTER).map(|(node, _)| *node).collect()

@@ -3,8 +3,8 @@
 use crate::repair::hashing::Trees;
 use crate::repair::page_pace::PagePace;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge};
-use ringkv_cluster::catch_up::Backlog;
-use ringkv_cluster::repair_plan::RepairPlan;
+use ringkv_cluster::repair::catch_up::Backlog;
+use ringkv_cluster::repair::plan::RepairPlan;
 use ringkv_runtime::flow::budget::{Budget, Reservation};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@ use ringkv_base::limits::{REPAIR_PAGE_BYTES, VALUE_BYTES_MAX};
 use ringkv_base::record::{Token, Version, vnode_of};
 use ringkv_cluster::repair::mend::Witness;
 use ringkv_engine::format::{parse_cell, put_cell};
-use ringkv_engine::store_repair::{ListMax, TokenRange};
+use ringkv_engine::store::repair::{ListMax, TokenRange};
 use ringkv_engine::{Cause, EngineError};
 use ringkv_io::Class;
 use ringkv_runtime::flow::receipt::Receipt;

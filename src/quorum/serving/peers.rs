@@ -12,7 +12,7 @@ use crate::serving::requests::NOBODY;
 use ringkv_base::limits::LINK_BYTES_MAX;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::pulse::{Beat, LOOK_EVERY, QUORUM, stretch};
+use ringkv_cluster::liveness::pulse::{Beat, LOOK_EVERY, QUORUM, stretch};
 use ringkv_io::{Chunk, Class, Io, SocketAddr};
 use ringkv_peers::dial::{Attempt, Called, Caller, call};
 use ringkv_peers::dialler::{self, Dialler};
@@ -74,7 +74,7 @@ pub(crate) async fn watch(cluster: Rc<Cluster>) {
                     cluster.links.mark_dirty(&link);
                 }
                 Beat::Silent if link.at.node == cluster.me && cluster.peers.is_some() => {}
-                Beat::Silent if cluster.planted != Some(Planted::SilentLinkKept) => dialler::check(&cluster, link),
+                Beat::Silent if !Planted::SilentLinkKept.is_in(cluster.planted) => dialler::check(&cluster, link),
                 Beat::Silent | Beat::Well => {}
             }
         }

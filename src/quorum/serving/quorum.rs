@@ -11,7 +11,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{Levels, Outcome};
 use ringkv_cluster::quorum::Level;
 use ringkv_engine::EngineError;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, within};
 use ringkv_runtime::answers::{TOO_LATE, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Promise;

@@ -18,7 +18,7 @@ use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::{Outcome, Planted};
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
 use ringkv_cluster::replica::{Act, Fence, Held, Replica, Side};
-use ringkv_cluster::topology_codec;
+use ringkv_cluster::topology::codec as topology_codec;
 use ringkv_engine::{Cause, EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
@@ -246,10 +246,10 @@ impl Cluster {
                         // A deadline travels with its value, even if this replica had that.
                         let element = (place.kind == Kind::Field).then_some(place.element);
                         self.owe(key, &ringkv_regions::cell::Cell { key: place.key, element, record: *cell }, seq);
-                        if self.planted != Some(Planted::LeafKeepsHash) || !change.is_overwrite() {
+                        if !Planted::LeafKeepsHash.is_in(self.planted) || !change.is_overwrite() {
                             self.repair.trees.apply(change, seq);
                         }
-                        let early = self.planted == Some(Planted::AckBeforeSync);
+                        let early = Planted::AckBeforeSync.is_in(self.planted);
                         let is_early = early && durability == Durability::Sync;
                         let receipt = if is_early { Receipt::FULFILLED } else { self.receipt(seq, durability) };
                         Some((Message::Stored { holds: Holds::Stored }, receipt))
@@ -317,7 +317,7 @@ impl Cluster {
             self.stats.peeked(peeked.is_some());
             return peeked;
         }
-        if self.planted == Some(Planted::DigestSkipsTables)
+        if Planted::DigestSkipsTables.is_in(self.planted)
             && let Some((cell, seq)) = self.engine.held(key, Kind::Head, b"", |cell, seq| (OwnedCell::new(cell), seq))
         {
             return Some(show(Some(&cell.as_cell()), seq));

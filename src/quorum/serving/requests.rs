@@ -7,7 +7,7 @@ use ringkv_cluster::coordinator::clocks::Clocks;
 use ringkv_cluster::coordinator::get::Get;
 use ringkv_cluster::coordinator::put::Put;
 use ringkv_cluster::coordinator::{Effect, Levels, Outcome};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Alarm, Io};
 use ringkv_runtime::conn::{Kept, Promise};
 use ringkv_runtime::flow::account::Lease;

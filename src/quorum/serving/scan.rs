@@ -11,8 +11,8 @@ use ringkv_base::limits::{CHUNK_BYTES, CLOCK_SKEW_MS_MAX};
 use ringkv_base::record::{Body, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{BEHIND_RETRY, Levels, Outcome, Planted};
-use ringkv_engine::store_repair::{TokenRange, key_of_place, place_behind};
-use ringkv_engine::store_scan::{Page, ScanEntry};
+use ringkv_engine::store::repair::{TokenRange, key_of_place, place_behind};
+use ringkv_engine::store::scan::{Page, ScanEntry};
 use ringkv_engine::{EngineError, KeyRef};
 use ringkv_io::{Boxed, Class, within};
 use ringkv_peers::links::At;
@@ -116,7 +116,7 @@ impl Cluster {
         let broken = RefCell::new(Vec::new());
         while self.io.now() < deadline {
             let (topology, roster) = (self.topology(), self.roster(wanted.namespace, wanted.first));
-            let need = if self.planted == Some(Planted::ScanAsksOneReplica) { 1 } else { roster.readers(level) };
+            let need = if Planted::ScanAsksOneReplica.is_in(self.planted) { 1 } else { roster.readers(level) };
             let mut owners = roster.owners().to_vec();
             owners.retain(|node| self.is_alive(*node) && !broken.borrow().contains(node));
             if owners.len() < need {

@@ -7,7 +7,7 @@ use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{Levels, Outcome};
-use ringkv_cluster::forget::Marks;
+use ringkv_cluster::repair::forget::Marks;
 use ringkv_conflict::state::ShareCell;
 use ringkv_engine::KeyRef;
 use ringkv_peers::links::At;

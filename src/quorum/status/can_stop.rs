@@ -1,16 +1,16 @@
 //! `ringkv cluster can-stop`: whether some nodes can be stopped together now, so that all requests go on at the others.
 //!
 //! All other members must be up and healthy, and have a quorum of every key. Nothing may be moving. The other replicas of each Raft group
-//! on these nodes must have caught up (`ringkv_cluster::stopping`). Plain values need no waiting: any majority of their replicas has every
-//! write that a quorum took.
+//! on these nodes must have caught up (`ringkv_cluster::groups::stopping`). Plain values need no waiting: any majority of their replicas
+//! has every write that a quorum took.
 
 use super::facts::Facts;
 use super::json;
 use crate::cluster::Cluster;
 use crate::metadata::vitals;
 use ringkv_base::time::Mono;
+use ringkv_cluster::groups::stopping::{Statuses, Stopping, goal, obstacle, share_lost};
 use ringkv_cluster::quorum::majority;
-use ringkv_cluster::stopping::{Statuses, Stopping, goal, obstacle, share_lost};
 use ringkv_cluster::topology::Topology;
 use ringkv_conflict::policy::Policy;
 use ringkv_peers::view::PartitionView;

@@ -1,8 +1,8 @@
 //! The reports as JSON. Scripts rely on these fields (`docs/reference/reports.md`): add new ones, and change none.
 
 use super::facts::Facts;
-use ringkv_cluster::plan::{NodePlan, Plan};
-use ringkv_cluster::words::NodeRow;
+use ringkv_cluster::topology::plan::{NodePlan, Plan};
+use ringkv_cluster::topology::words::NodeRow;
 use ringkv_peers::view::{PartitionView, ReplicaView};
 use ringkv_runtime::upkeep::{comparisons_left, oldest_unrepaired};
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use ringkv_io::{Class, Io};
 use ringkv_keyspace::crossing::commands::Commands;
 use ringkv_keyspace::crossing::messages::Wishes;
 use ringkv_keyspace::crossing::transaction::Stop;
-use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::execution::program::{Step, Work};
 use ringkv_runtime::flow::budget::Budget;
 use ringkv_spread::locks::Mode;
 use ringkv_wire::resp::OwnedArgs;

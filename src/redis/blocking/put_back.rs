@@ -9,8 +9,8 @@ use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::commands::Commands;
 use ringkv_keyspace::crossing::messages::Wishes;
 use ringkv_keyspace::database::DatabasePart;
-use ringkv_keyspace::program::Work;
-use ringkv_keyspace::unattended::Forwarded;
+use ringkv_keyspace::execution::program::Work;
+use ringkv_keyspace::execution::unattended::Forwarded;
 use ringkv_spread::locks::Mode;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Args, OwnedArgs};
@@ -97,7 +97,8 @@ mod tests {
     fn undone(asked: &str, answer: &str) -> Option<String> {
         let mut args = OwnedArgs::default();
         asked.split(' ').for_each(|word| args.push(word.as_bytes()));
-        let (_, words) = undo(ringkv_command::words::row_of(args.args())?.action, args.args(), answer.replace(' ', "\r\n").as_bytes())?;
+        let (_, words) =
+            undo(ringkv_command::table::words::row_of(args.args())?.action, args.args(), answer.replace(' ', "\r\n").as_bytes())?;
         Some(words.args().iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect::<Vec<_>>().join(" "))
     }
 

@@ -15,7 +15,7 @@ use super::wait::Wish;
 use ringkv_base::checksum::hash64;
 use ringkv_command::blocking::Summary;
 use ringkv_command::streams::stream::Id;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_keyspace::crossing::flags::Watch;
 use ringkv_runtime::flow::budget::Budget;
 use ringkv_runtime::flow::receipt::Receipt;

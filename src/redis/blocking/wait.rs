@@ -10,7 +10,7 @@ use crate::jobs::JobOutput;
 use ringkv_base::codec::{put_bytes, put_varint};
 use ringkv_command::streams::Reading;
 use ringkv_command::table::{Action, Command, CommandSpec, How};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_keyspace::places::INDEXES;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Args, OwnedArgs};

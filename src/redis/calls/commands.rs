@@ -1,9 +1,9 @@
 //! The commands of a native call, and what clients are told about each command.
 
 use ringkv_acl::UserId;
+use ringkv_command::table::words::{WORDS, row_of};
 use ringkv_command::table::{CommandSpec, Flag, How, Server, TABLE, find};
-use ringkv_command::words::{WORDS, row_of};
-use ringkv_keyspace::unattended::Forwarded;
+use ringkv_keyspace::execution::unattended::Forwarded;
 use ringkv_wire::commands::{CommandInfo, Commands};
 use ringkv_wire::resp::{Args, OwnedArgs};
 use ringkv_wire::transaction;

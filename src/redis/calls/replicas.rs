@@ -7,7 +7,7 @@ use ringkv_acl::NODE;
 use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::quorum::majority;
 use ringkv_command::table::find;
-use ringkv_keyspace::unattended::Forwarded;
+use ringkv_keyspace::execution::unattended::Forwarded;
 use ringkv_wire::call::{Item, items};
 use ringkv_wire::command::Level;
 use ringkv_wire::resp::OwnedArgs;

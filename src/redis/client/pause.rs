@@ -2,7 +2,7 @@
 
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag};
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::Cell;
 use std::time::Duration;
 

@@ -6,8 +6,8 @@ use crate::client::{Client, Port, Topic};
 use ringkv_acl::UserId;
 use ringkv_acl::selector::AclRequest;
 use ringkv_acl::user::User;
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{CommandSpec, How, find};
-use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// Commands of namespaces with a conflict policy, and what they count as.

@@ -12,7 +12,7 @@ use crate::stats::count::{core_facts, good_facts};
 use crate::swap::{adopt_volumes, answer_swap};
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
-use ringkv_keyspace::run::storage_error;
+use ringkv_keyspace::execution::run::storage_error;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_script::Scripts;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! Changes that the whole node makes, one at a time.
 
-use ringkv_io::signal::Signal;
-use ringkv_keyspace::turns::Alone;
+use ringkv_io::executor::signal::Signal;
+use ringkv_keyspace::execution::turns::Alone;
 use std::cell::{Cell, RefCell};
 
 /// One change at a time: of the libraries, or of the databases by SWAPDB.

@@ -13,7 +13,7 @@ use crate::stats::facts::{Facts, Memory};
 use crate::swap::{adopt_volumes, store_volumes_beside};
 use ringkv_cluster::groups::FIRST;
 use ringkv_engine::EngineError;
-use ringkv_keyspace::coded::{Coded, Decoded, coded_as, coded_enum, coded_struct};
+use ringkv_keyspace::messages::coded::{Coded, Decoded, coded_as, coded_enum, coded_struct};
 use ringkv_keyspace::volumes::Volumes;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -192,7 +192,7 @@ impl Redis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkv_keyspace::coded::try_damaged;
+    use ringkv_keyspace::messages::coded::try_damaged;
 
     #[test]
     fn words_and_answers_come_back_and_damage_is_harmless() {

@@ -25,7 +25,7 @@ use ringkv_command::table::{CommandSpec, Flag, find};
 use ringkv_feed::entry::STREAM;
 use ringkv_feed::state::Role;
 use ringkv_io::Class;
-use ringkv_keyspace::unattended::Forwarded;
+use ringkv_keyspace::execution::unattended::Forwarded;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -118,7 +118,7 @@ fn parse_reply(mut bytes: Vec<u8>) -> FeedReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkv_command::words::row_of;
+    use ringkv_command::table::words::row_of;
 
     #[test]
     fn only_a_key_names_the_feed() {

@@ -4,7 +4,7 @@ use super::reports::{Figures, Kind, ToolReport};
 use ringkv_base::codec::Reader;
 use ringkv_base::metrics::{Meaning, Report, gauge};
 use ringkv_feed::state::{Role, Status};
-use ringkv_keyspace::coded::{Coded, Decoded};
+use ringkv_keyspace::messages::coded::{Coded, Decoded};
 
 static ROLE: Meaning = gauge("feed_role", "1, with the role as its label: off, source, fenced, loading or mirror.");
 static BYTES: Meaning = gauge("feed_bytes", "Bytes of the changes that the feed keeps, without copies on replicas.");

@@ -4,7 +4,7 @@ use super::FeedReply;
 use crate::Redis;
 use ringkv_feed::anchor::Anchor;
 use ringkv_feed::state::Point;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;

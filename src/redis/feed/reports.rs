@@ -4,7 +4,7 @@
 
 use ringkv_base::time::WallMs;
 use ringkv_feed::state::{MISSING_ARCHIVE, Role};
-use ringkv_keyspace::coded::{coded_enum, coded_struct};
+use ringkv_keyspace::messages::coded::{coded_enum, coded_struct};
 
 const REPORTS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 200;
@@ -135,7 +135,7 @@ impl Reports {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkv_keyspace::coded::{Coded, try_damaged};
+    use ringkv_keyspace::messages::coded::{Coded, try_damaged};
 
     fn at(newest_ms: WallMs) -> Figures {
         Figures { oldest_ms: 1, newest_ms, progress_percent: 100 }

@@ -9,7 +9,7 @@ use ringkv_feed::id::Id;
 use ringkv_feed::state::{Note, Order, Point};
 use ringkv_feed::switch::parse_history;
 use ringkv_io::Boxed;
-use ringkv_keyspace::coded::Coded;
+use ringkv_keyspace::messages::coded::Coded;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 use std::str::FromStr;

@@ -9,9 +9,9 @@
 
 use super::frames::{FromLeader, ToLeader, WANTED_MAX};
 use super::{Answered, Caller, Cancel, Job};
-use ringkv_keyspace::forwarded::{Forwarded, Replies};
-use ringkv_keyspace::outgoing::{Archivable, truncated};
-use ringkv_keyspace::program::Program;
+use ringkv_keyspace::execution::program::Program;
+use ringkv_keyspace::messages::forwarded::{Forwarded, Replies};
+use ringkv_keyspace::messages::outgoing::{Archivable, truncated};
 use ringkv_wire::call_id::CallId;
 use ringkv_wire::resp::{Args, OwnedArgs, Spans};
 use rkyv::api::low::{LowSerializer, access, deserialize, to_bytes_in_with_alloc};

@@ -3,8 +3,8 @@
 use super::{Answered, Cancel, Job};
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::time::WallMs;
-use ringkv_keyspace::coded::{Coded, Decoded, coded_struct};
-use ringkv_keyspace::unattended::Replies;
+use ringkv_keyspace::execution::unattended::Replies;
+use ringkv_keyspace::messages::coded::{Coded, Decoded, coded_struct};
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 
@@ -122,8 +122,8 @@ impl<T: Coded> Coded for Greeting<T> {
 pub(super) mod tests {
     use super::*;
     use crate::jobs::Caller;
-    use ringkv_command::words::row_of;
-    use ringkv_keyspace::coded::try_damaged;
+    use ringkv_command::table::words::row_of;
+    use ringkv_keyspace::messages::coded::try_damaged;
 
     pub(in crate::jobs) fn job_of(lines: &[&str]) -> Job {
         let mut job = Job { caller: Caller { id: 7, watch: Some((9, 2)), ..Caller::default() }, ..Job::default() };

@@ -8,8 +8,8 @@
 //! That cannot happen to replies that fit into a note: see `shortened`.
 
 use ringkv_base::checksum::hash64;
-use ringkv_command::stress::{self, Path};
-use ringkv_keyspace::forwarded::Replies;
+use ringkv_command::db::stress::{self, Path};
+use ringkv_keyspace::messages::forwarded::Replies;
 use std::time::Duration;
 
 /// A commit waits this long for a sender, and for the time that the replies take at this rate.

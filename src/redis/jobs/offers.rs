@@ -4,7 +4,7 @@
 //! On a lane, an offer is a `Keep` without replies. The sender answers that, in order.
 
 use ringkv_base::time::Mono;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -16,14 +16,14 @@ use crate::Redis;
 use crate::partition::transaction::Watched;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_ANSWER_BYTES_MAX, ROUND_BYTES_MAX, ROUND_NOTE_MS, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
-use ringkv_command::stress::{self, Size};
+use ringkv_command::db::stress::{self, Size};
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_engine::{Engine, Seq};
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::{Boxed, Class};
+use ringkv_keyspace::execution::unattended::{Halt, Replies};
 use ringkv_keyspace::figures::Count;
-use ringkv_keyspace::outgoing::{Outgoing, receive_archived, receive_message};
-use ringkv_keyspace::unattended::{Halt, Replies};
+use ringkv_keyspace::messages::outgoing::{Outgoing, receive_archived, receive_message};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::account::{Lease, Stage};
@@ -239,7 +239,7 @@ pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u
     Box::pin(async move {
         let (io, socket) = (&redis.common.io, stream.socket.clone());
         let Greeting::<Hello>(mut hello) = receive_message(&mut stream).await?;
-        hello.earlier.retain(|_| !ignores_notes);
+        hello.earlier.retain(|_| !(cfg!(debug_assertions) && ignores_notes));
         let guest = Guest::open(&redis, hello, None)?;
         guest.is_remote.set(is_remote);
         guest.out.send(&Greeting(term));

@@ -4,12 +4,12 @@ use super::Job;
 use super::serve::Guest;
 use crate::partition::transaction::Watched;
 use ringkv_command::db::Space;
-use ringkv_command::expiry::pexpiretime;
+use ringkv_command::keys::expiry::pexpiretime;
 use ringkv_command::table::{How, Server};
 use ringkv_keyspace::database::DatabasePart;
-use ringkv_keyspace::program::{Step, Work};
-use ringkv_keyspace::run::Attempt;
-use ringkv_keyspace::unattended::Replies;
+use ringkv_keyspace::execution::program::{Step, Work};
+use ringkv_keyspace::execution::run::Attempt;
+use ringkv_keyspace::execution::unattended::Replies;
 use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 

@@ -9,11 +9,11 @@ use super::{migrate, whole};
 use crate::session::gate::Gate;
 use crate::session::responder::{Carried, SessionError};
 use ringkv_command::db::CommandError;
-use ringkv_command::describe::describe;
+use ringkv_command::keys::describe::describe;
 use ringkv_command::streams;
 use ringkv_command::table::{Command, CommandSpec, How, Server};
 use ringkv_keyspace::crossing::commands::target_of;
-use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::execution::program::{Step, Work};
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// What a client keeps from one command to the next.

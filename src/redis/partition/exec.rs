@@ -9,12 +9,12 @@ use crate::blocking::serve::serve_all_waiters;
 use crate::session::responder::{Carried, SessionError};
 use crate::session::scripting::yield_between_scripts;
 use ringkv_command::db::CommandError;
-use ringkv_command::describe::describe;
+use ringkv_command::keys::describe::describe;
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{CommandSpec, How, Server};
-use ringkv_command::words::row_of;
 use ringkv_feed::state::Role;
 use ringkv_keyspace::crossing::transaction::Stop;
-use ringkv_keyspace::program::{Portion, Program, Step, Work};
+use ringkv_keyspace::execution::program::{Portion, Program, Step, Work};
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 

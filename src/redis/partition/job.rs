@@ -14,7 +14,7 @@ use crate::session::responder::Responder;
 use crate::swap::find_database;
 use ringkv_command::table::How;
 use ringkv_io::SocketAddr;
-use ringkv_keyspace::forwarded::steps_of;
+use ringkv_keyspace::messages::forwarded::steps_of;
 use ringkv_runtime::conn::Conn;
 use ringkv_wire::resp::OwnedArgs;
 use std::future::poll_fn;

@@ -12,7 +12,7 @@ use ringkv_command::migrate::{Migrate, depart};
 use ringkv_keyspace::crossing::commands::Commands;
 use ringkv_keyspace::crossing::messages::Wishes;
 use ringkv_keyspace::crossing::transaction::Transaction;
-use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::execution::program::{Step, Work};
 use ringkv_spread::locks::Mode;
 use ringkv_wire::resp::{Args, OwnedArgs};
 

@@ -6,7 +6,7 @@ use crate::blocking::queues::Queues;
 use crate::blocking::wait::Waiters;
 use crate::cores::changes::{Changes, Swaps};
 use crate::jobs::serve::Guests;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_peers::masters::RecentScans;
 use std::cell::{OnceCell, RefCell};
 use std::rc::{Rc, Weak};

@@ -1,7 +1,7 @@
 //! A core's `Window`, with its lease in the account and its waiters. The leaders on a core share it.
 
 use crate::pubsub::window::Window;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_runtime::flow::account::{Account, Lease, Stage};
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;

@@ -3,7 +3,7 @@
 //! Subscribing, unsubscribing and counting take one lookup. A message is also matched against every pattern, as in Redis.
 
 use crate::client::Topic;
-use ringkv_command::glob::fits;
+use ringkv_command::keys::glob::fits;
 use std::collections::BTreeMap;
 
 /// A peer is another core of this node, or from this number on a core of another node (`post`).

@@ -9,7 +9,7 @@ use arrayvec::ArrayVec;
 use ringkv_base::checksum::hash64;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
-use ringkv_keyspace::unattended::Forwarded;
+use ringkv_keyspace::execution::unattended::Forwarded;
 use ringkv_peers::routing::RoutingTable;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::Args;

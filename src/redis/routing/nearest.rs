@@ -6,7 +6,7 @@ use ringkv_base::codec::Reader;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_io::Boxed;
-use ringkv_keyspace::follower::Freshness;
+use ringkv_keyspace::readers::follower::Freshness;
 use ringkv_peers::stream::Stream;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::flow::budget::Budget;

@@ -5,7 +5,7 @@ use crate::Redis;
 use crate::client::Client;
 use crate::routing::slot_map::run_id;
 use crate::server::{cut, unknown_word};
-use ringkv_cluster::lease::GRANTED;
+use ringkv_cluster::groups::lease::GRANTED;
 use ringkv_command::REDIS_VERSION;
 use ringkv_command::db::Done;
 use ringkv_wire::resp::{Answer, Args};

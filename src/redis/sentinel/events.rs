@@ -5,7 +5,7 @@
 use super::{Instance, View};
 use crate::Redis;
 use crate::client::{Client, Port};
-use ringkv_command::glob::fits;
+use ringkv_command::keys::glob::fits;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::rc::Rc;

@@ -4,7 +4,7 @@ use crate::Redis;
 use crate::client::{About, Client, Mode, Wants};
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{Done, SYNTAX};
-use ringkv_command::stream::number;
+use ringkv_command::streams::stream::number;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::{BTreeMap, BTreeSet};

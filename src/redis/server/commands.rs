@@ -1,11 +1,11 @@
 //! COMMAND: the table as clients ask for it.
 
 use ringkv_command::db::{Done, SYNTAX};
-use ringkv_command::docs::{put_docs, tips};
-use ringkv_command::glob::{self, fits};
-use ringkv_command::key_groups::put_flags;
+use ringkv_command::keys::glob::{self, fits};
+use ringkv_command::table::docs::{put_docs, tips};
+use ringkv_command::table::key_groups::put_flags;
+use ringkv_command::table::words::{WORDS, named, row_of, words_of};
 use ringkv_command::table::{Action, CommandSpec, Flag, TABLE};
-use ringkv_command::words::{WORDS, named, row_of, words_of};
 use ringkv_wire::resp::{Answer, Args};
 
 /// COMMAND and its words.

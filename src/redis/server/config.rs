@@ -9,7 +9,7 @@ use crate::settings::Source;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_command::db::SYNTAX;
-use ringkv_command::glob::{self, fits};
+use ringkv_command::keys::glob::{self, fits};
 use ringkv_engine::{EngineError, KeyRef};
 use ringkv_io::Class;
 use ringkv_wire::resp::{Answer, Args};

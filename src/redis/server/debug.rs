@@ -1,8 +1,8 @@
 //! DEBUG: what test suites of clients use, and what harms nobody.
 
 use ringkv_command::db::Done;
-use ringkv_command::glob::{self, fits};
-use ringkv_command::stress;
+use ringkv_command::db::stress;
+use ringkv_command::keys::glob::{self, fits};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -20,8 +20,6 @@ const HELP: [&str; 19] = [
     "    Changes nothing: no expired key is ever seen.",
     "SLEEP <seconds>",
     "    Answers after this time. Other clients are served meanwhile.",
-    "STRESS",
-    "    Counts the rare paths that a node in stress mode has taken.",
     "STRINGMATCH-LEN <length> <pattern>",
     "    Tells whether a text of so many letters fits a pattern.",
     "HELP",
@@ -36,7 +34,7 @@ pub(crate) fn at_once(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
             answer.array(HELP.len());
             HELP.iter().for_each(|line| answer.status(line));
         }
-        2 if args.is(1, "stress") => {
+        2 if cfg!(debug_assertions) && args.is(1, "stress") => {
             let counts = stress::counts().ok_or("ERR this node does not run in stress mode")?;
             answer.map(counts.len());
             for (path, count) in counts {

@@ -11,7 +11,7 @@ use crate::stats::facts::Facts;
 use ringkv_base::metrics::Report;
 use ringkv_command::db::{Done, SYNTAX};
 use ringkv_io::host;
-use ringkv_io::usage::usage;
+use ringkv_io::host::usage::usage;
 use ringkv_runtime::stats::BEYOND_LIMIT_BYTES;
 use ringkv_wire::resp::{Answer, Args};
 

@@ -9,7 +9,7 @@ use ringkv_acl::UserId;
 use ringkv_acl::selector::{AclRequest, Denial};
 use ringkv_command::db::Done;
 use ringkv_command::table::CommandSpec;
-use ringkv_command::words::row_of;
+use ringkv_command::table::words::row_of;
 use ringkv_runtime::grant::{Asker, Grant};
 use ringkv_wire::resp::Args;
 use std::rc::Rc;

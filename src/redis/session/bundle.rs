@@ -10,13 +10,13 @@ use crate::Redis;
 use crate::client::{About, Wants};
 use crate::partition::executor::{CommandRunner, Steps};
 use crate::partition::transaction::Transaction;
+use ringkv_command::storage::tree::is_same;
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{CommandSpec, How};
-use ringkv_command::tree::is_same;
-use ringkv_command::words::row_of;
 use ringkv_engine::PREFETCH_MAX;
 use ringkv_keyspace::database::DatabasePart;
-use ringkv_keyspace::program::{Step, Work};
-use ringkv_keyspace::run::{Attempt, Bundle};
+use ringkv_keyspace::execution::program::{Step, Work};
+use ringkv_keyspace::execution::run::{Attempt, Bundle};
 use ringkv_runtime::flow::pace;
 use ringkv_wire::resp::{Ahead, RequestReader};
 

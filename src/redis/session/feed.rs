@@ -14,7 +14,7 @@ use ringkv_acl::selector::AclRequest;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::CommandSpec;
-use ringkv_io::signal::{Either, either, race};
+use ringkv_io::executor::signal::{Either, either, race};
 use ringkv_io::within;
 use ringkv_runtime::grant::{Asker, shown};
 use ringkv_wire::resp::Args;

@@ -6,7 +6,7 @@
 
 use crate::client::Client;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
-use ringkv_keyspace::run::free_reply_bytes;
+use ringkv_keyspace::execution::run::free_reply_bytes;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::admit::Admit;
 use std::cell::{Cell, RefCell};

@@ -2,7 +2,7 @@
 
 use super::Session;
 use ringkv_acl::meter::Use;
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use std::time::Duration;
 
 /// A client that has ended its stream may still read. If its turn is further away, it has most likely given up.

@@ -9,7 +9,7 @@ use crate::pubsub::events::Subject;
 use crate::pubsub::post::GATEWAY;
 use crate::pubsub::subscriptions::Scope;
 use ringkv_command::db::Done;
-use ringkv_command::glob;
+use ringkv_command::keys::glob;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 

@@ -8,13 +8,13 @@ use crate::routing::coordinator::only_key;
 use crate::routing::nearest;
 use arrayvec::ArrayVec;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{CommandSpec, Flag, How};
-use ringkv_command::words::row_of;
 use ringkv_engine::PREFETCH_MAX;
+use ringkv_keyspace::execution::program::{Step, Work};
+use ringkv_keyspace::execution::run::{Attempt, Bundle};
 use ringkv_keyspace::figures::Count;
-use ringkv_keyspace::follower::Freshness;
-use ringkv_keyspace::program::{Step, Work};
-use ringkv_keyspace::run::{Attempt, Bundle};
+use ringkv_keyspace::readers::follower::Freshness;
 use ringkv_wire::resp::{Args, RequestReader};
 
 /// The most bytes of requests that are looked at.

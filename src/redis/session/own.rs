@@ -17,7 +17,7 @@ use crate::server::clients::client_word;
 use crate::server::config::config_command;
 use crate::server::info::{ask_info, in_cluster_mode};
 use ringkv_command::db::{CommandError, Done};
-use ringkv_command::docs::help;
+use ringkv_command::table::docs::help;
 use ringkv_command::table::{Action, CommandSpec, How, Server};
 use ringkv_wire::resp::Args;
 use std::time::Duration;

@@ -10,7 +10,7 @@ use super::plan;
 use super::responder::{Responder, SessionError};
 use crate::partition::blocking::FOREVER;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
-use ringkv_io::signal::either;
+use ringkv_io::executor::signal::either;
 use ringkv_io::within;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_wire::resp::RequestReader;

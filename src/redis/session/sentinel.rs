@@ -7,8 +7,8 @@ use super::output::End;
 use super::responder::SessionError;
 use crate::sentinel::answers::Sentinel;
 use ringkv_command::db::{CommandError, Done};
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
-use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 const NO_LOGIN: &str = "NOAUTH Authentication required.";

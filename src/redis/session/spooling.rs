@@ -6,11 +6,11 @@
 use super::dispatch::Dispatcher;
 use crate::partition::transaction::{ABORTED, Queued, Spooled, free_program};
 use ringkv_base::limits::UNFINISHED_BYTES_FREE;
-use ringkv_command::stress::{self, Path, Size};
-use ringkv_command::words::row_of;
+use ringkv_command::db::stress::{self, Path, Size};
+use ringkv_command::table::words::row_of;
 use ringkv_engine::EngineError;
-use ringkv_engine::spool::{PIECE_BYTES, Spool};
-use ringkv_keyspace::program::Program;
+use ringkv_engine::space::spool::{PIECE_BYTES, Spool};
+use ringkv_keyspace::execution::program::Program;
 use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::overdraft::NO_MEMORY;
 use ringkv_wire::resp::{Answer, Args, RequestReader};

@@ -1,4 +1,4 @@
-//! Sends a large reply in pieces, as fast as its client reads: see `ringkv_keyspace::streamed`.
+//! Sends a large reply in pieces, as fast as its client reads: see `ringkv_keyspace::readers::streamed`.
 //!
 //! In a cluster, the leader first gives such a read back, because the replies of a round keep their order. The session then sends it as a
 //! job of its own, with the allowance `TAKES_PIECES`, and passes the pieces on. If that leader is lost meanwhile, the connection ends.
@@ -10,8 +10,8 @@ use crate::jobs::lanes::Sent;
 use crate::jobs::{Cancel, Outcome, Unanswered};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{CommandSpec, Flag};
-use ringkv_keyspace::moment::PIECE_BYTES;
-use ringkv_keyspace::streamed::{REPLY_END, StreamedRead, streamed_from};
+use ringkv_keyspace::readers::moment::PIECE_BYTES;
+use ringkv_keyspace::readers::streamed::{REPLY_END, StreamedRead, streamed_from};
 use ringkv_runtime::flow::account::Lease;
 use std::cell::RefCell;
 use std::time::Duration;

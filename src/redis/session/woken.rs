@@ -3,7 +3,7 @@
 use super::responder::Responder;
 use crate::blocking::replies::{Buffer, Reply, is_large};
 use crate::client::Wants;
-use ringkv_keyspace::forwarded::Replies;
+use ringkv_keyspace::messages::forwarded::Replies;
 use ringkv_runtime::conn::SharedBytes;
 use ringkv_runtime::flow::account::Stage;
 use std::rc::Rc;

@@ -169,7 +169,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
     setting("tcp-backlog", Text, "511", Fixed),
     setting("tcp-keepalive", Number(0, INT), "300", Nowhere),
     setting("timeout", Number(0, INT), "0", Cell(|values| &values.idle_seconds)),
-    setting("tls-port", Text, "0", Fact(|node| ringkv_io::tls::NodeTls::current().map_or(0, |_| node.redis_port()).to_string())),
+    setting("tls-port", Text, "0", Fact(|node| ringkv_io::net::tls::NodeTls::current().map_or(0, |_| node.redis_port()).to_string())),
     setting("tracking-table-max-keys", Number(0, MAX), "1000000", Cell(|values| &values.tracking_keys_max)),
     setting("unixsocket", Text, "", Fixed),
     setting("zset-max-listpack-entries", Number(0, MAX), "128", Cell(|values| &values.zset_entries_max)),

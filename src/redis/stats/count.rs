@@ -2,7 +2,7 @@
 
 use crate::Redis;
 use crate::stats::facts::{Facts, Memory};
-use ringkv_keyspace::room::Measured;
+use ringkv_keyspace::capacity::room::Measured;
 use ringkv_runtime::flow::account::Stage;
 
 /// Memory that this core has in use.

@@ -1,10 +1,10 @@
 //! What INFO adds up over the cores: the figures of one core at one moment, for whichever core was asked.
 
 use crate::stats::times::{Figure, add_times};
-use ringkv_keyspace::counts::Size;
+use ringkv_keyspace::capacity::counts::Size;
+use ringkv_keyspace::capacity::room::Measured;
 use ringkv_keyspace::crossing::tally::Tally;
 use ringkv_keyspace::figures::CoreCounters;
-use ringkv_keyspace::room::Measured;
 
 /// Memory of a core, in bytes.
 #[derive(Clone, Copy, Debug, Default)]

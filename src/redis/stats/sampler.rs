@@ -4,7 +4,7 @@ use crate::Redis;
 use crate::client::Client;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
-use ringkv_command::words::row_of;
+use ringkv_command::table::words::row_of;
 use ringkv_runtime::activity::Activity;
 use ringkv_wire::resp::{Ahead, RequestReader};
 use std::cell::{Cell, RefCell};

@@ -55,7 +55,7 @@ pub(crate) fn quote(word: &[u8], line: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkv_command::words::row_of;
+    use ringkv_command::table::words::row_of;
     use ringkv_wire::resp::OwnedArgs;
 
     #[test]

@@ -12,7 +12,7 @@
 use ringkv_base::time::Mono;
 use ringkv_engine::Engine;
 use ringkv_io::Io;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -4,7 +4,7 @@ use super::operations::{Catalog, CatalogRow};
 use super::shard::Shard;
 use ringkv_acl::UserId;
 use ringkv_base::limits::FRAME_BYTES_MAX;
-use ringkv_cluster::words::{self, CareWord, Words};
+use ringkv_cluster::topology::words::{self, CareWord, Words};
 use ringkv_io::SocketAddr;
 use ringkv_regions::ties::Change;
 use ringkv_regions::wire::Wire;

@@ -10,7 +10,7 @@ use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
 use ringkv_quorum::merging::failure::Failure;
-use ringkv_quorum::namespace_changes::TableChange;
+use ringkv_quorum::metadata::namespace_changes::TableChange;
 use ringkv_redis::first_choice;
 use ringkv_redis::node::Node;
 use ringkv_runtime::errand::Errand;

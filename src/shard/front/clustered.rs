@@ -8,7 +8,7 @@ use super::perform;
 use super::shard::Shard;
 use ringkv_base::record::Token;
 use ringkv_quorum::cluster::Cluster;
-use ringkv_quorum::requests::Detail;
+use ringkv_quorum::serving::requests::Detail;
 use ringkv_runtime::answers::ANSWER_BYTES_GUESS;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::ticket::{Origin, Ticket};

@@ -1,4 +1,4 @@
-//! The node's side of `ringkv database compare`. `ringkv_keyspace::compare` has the rules.
+//! The node's side of `ringkv database compare`. `ringkv_keyspace::readers::compare` has the rules.
 //!
 //! | words of `catalog` | answer |
 //! | --- | --- |
@@ -10,7 +10,7 @@
 use super::shard::Shard;
 use ringkv_base::limits::{DATABASES, RF_MAX};
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_keyspace::compare::{Compared, Difference, Position, compare};
+use ringkv_keyspace::readers::compare::{Compared, Difference, Position, compare};
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_wire::command::ErrorCode;
 use ringkv_wire::resp::Answer;

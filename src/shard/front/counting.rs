@@ -1,14 +1,14 @@
 //! Counts the live keys of one namespace on a core, and their bytes, with bounded work.
 //!
 //! The first keys are read one by one, so a small namespace is counted exactly. The rest is estimated from ranges that the engine draws
-//! (`ringkv_engine::range_sample`). A key counts with its name, its value and `ROW_BYTES`, as for `maxmemory`.
+//! (`ringkv_engine::space::range_sample`). A key counts with its name, its value and `ROW_BYTES`, as for `maxmemory`.
 
 use ringkv_base::record::{Body, NamespaceId, Token, core_of, token_of, vnode_of};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_conflict::state::State;
-use ringkv_engine::store_repair::{ListMax, TokenRange, key_and_element, key_of_place};
-use ringkv_engine::usage::ROW_BYTES;
+use ringkv_engine::space::usage::ROW_BYTES;
+use ringkv_engine::store::repair::{ListMax, TokenRange, key_and_element, key_of_place};
 use ringkv_engine::{Cause, EngineError};
 use ringkv_keyspace::places::namespace_of;
 use ringkv_quorum::cluster::Cluster;

@@ -6,7 +6,7 @@ use ringkv_base::limits::{CHUNK_BYTES, RF_DEFAULT};
 use ringkv_base::record::{Kind, Record, Token, Version};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_engine::{Batch, EngineError, KeyRef};
-use ringkv_quorum::replicate::BAD_VERSION;
+use ringkv_quorum::serving::replicate::BAD_VERSION;
 use ringkv_runtime::answers::shown_after;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::namespaces::{Compression, Durability, Namespace};

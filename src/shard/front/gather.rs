@@ -5,7 +5,7 @@ use super::shard::Shard;
 use ringkv_base::limits::{FRAME_BYTES_MAX, MULTI_BYTES_MAX};
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_runtime::Common;
 use ringkv_runtime::conn::{Conn, Kept, Promise};
 use ringkv_runtime::ticket::{Collector, Origin, Ticket};

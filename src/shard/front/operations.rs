@@ -3,7 +3,7 @@
 //! The gate and the code that carries an operation out find it here, so words without a row do nothing.
 
 use ringkv_acl::rights::{self, Right};
-use ringkv_cluster::words::{CareWord, Words};
+use ringkv_cluster::topology::words::{CareWord, Words};
 use ringkv_regions::ties::{Change, SinkKind};
 use ringkv_regions::words::Ask;
 use ringkv_runtime::namespaces::NamespaceTable;
@@ -153,7 +153,7 @@ mod tests {
     fn each_command_of_a_conflict_policy_has_a_rule() {
         for name in ringkv_conflict::commands::names() {
             let words: OwnedArgs = [name.as_bytes(), b"key"].into_iter().collect();
-            assert!(ringkv_redis::rights::row_for_rules(words.args()).is_some(), "the gate would let {name} pass");
+            assert!(ringkv_redis::client::rights::row_for_rules(words.args()).is_some(), "the gate would let {name} pass");
         }
     }
 }

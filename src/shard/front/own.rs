@@ -3,7 +3,7 @@
 use super::shard::Shard;
 use ringkv_acl::{NODE, UserId};
 use ringkv_base::limits::FRAME_BYTES_MAX;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_runtime::ticket::{Collector, Origin, Ticket};
 use ringkv_wire::call::Item;

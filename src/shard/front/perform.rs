@@ -12,11 +12,11 @@ use ringkv_base::record::{Body, Record, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Levels;
 use ringkv_cluster::topology::settings::Work;
-use ringkv_cluster::words::{self, Words};
-use ringkv_engine::{KeyRef, Seq, Value as Found, store_scan};
+use ringkv_cluster::topology::words::{self, Words};
+use ringkv_engine::{KeyRef, Seq, Value as Found, store::scan as store_scan};
 use ringkv_io::{Class, within};
-use ringkv_quorum::quorum::Trouble;
-use ringkv_quorum::requests::Detail;
+use ringkv_quorum::serving::quorum::Trouble;
+use ringkv_quorum::serving::requests::Detail;
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT, shown_after};
 use ringkv_runtime::conn::Promise;
 use ringkv_runtime::flow::pace;
@@ -576,7 +576,7 @@ impl Task<'_> {
                 let partitions = shard.redis.databases.changed_maps().iter().flat_map(|(_, map)| map.partitions()).collect();
                 ringkv_quorum::status::partitions_alone(&partitions, text.starts_with(words::AS_JSON))
             }
-            (Ok(Words::Care { word, .. }), _) => ringkv_quorum::care::at_this_node(&shard.common, word, "this node"),
+            (Ok(Words::Care { word, .. }), _) => ringkv_quorum::metadata::care::at_this_node(&shard.common, word, "this node"),
             (Ok(Words::Rates), Some(care)) => Work::Scrub.show(care.scrub_rate() as usize),
             (Ok(Words::Change(words::Asked::Rate(Work::Scrub, mib))), Some(care)) => {
                 care.set_scrub_rate(mib.map_or(SCRUB_BYTES_A_SECOND as u64, |mib| mib << 20));

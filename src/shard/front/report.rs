@@ -8,7 +8,7 @@ use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::Space;
 use ringkv_conflict::policy::Policy;
-use ringkv_io::tls::NodeTls;
+use ringkv_io::net::tls::NodeTls;
 use ringkv_keyspace::figures::Count;
 use ringkv_peers::routing::RoutingTable;
 use ringkv_runtime::{refusals, stats};
@@ -25,11 +25,6 @@ static REDIS_REFUSED: Meaning =
 static REPEATED: Meaning = counter("redis_jobs_repeated_total", "Commands or pipelines that were sent again, as after a failover.");
 static SHARED: Meaning = counter("redis_commands_shared_total", "Commands that went to their leader in the job of another client.");
 static WAVES: Meaning = counter("redis_waves_total", "Times that the writes of busy clients were held back, to share one flush.");
-/// Dashboards of earlier releases read these.
-static RETIRED: [Meaning; 2] = [
-    counter("wal_held_groups_total", "Always 0: the log never delays a flush."),
-    counter("redis_read_holds_total", "Always 0: reads never wait for each other."),
-];
 static PARTITIONS: Meaning = gauge("database_partitions", "Partitions of a spread database.");
 static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a database have moved, from 0 to 1, while they do.");
 static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions.");
@@ -41,7 +36,6 @@ static REPLAYED: Meaning = counter("redis_changes_replayed_total", "Changes of a
 static OUTBOX_ROWS: Meaning = gauge("crossing_outbox_rows", "Committed writes for other partitions that these have not acknowledged.");
 static BUSY: Meaning = counter("busy_seconds_total", "Time that the core has worked, without spinning and sleeping.");
 static HANDSHAKES: Meaning = counter("tls_greetings_total", "New connections that this core has greeted, at a node with TLS.");
-static RESTS: Meaning = counter("rests_total", "Always 0.");
 static TURNS: Meaning = Meaning {
     name: "turn_duration_seconds",
     help: "How long the core worked before it looked for new requests again.",
@@ -137,7 +131,6 @@ fn report_spread(shard: &Shard, report: &mut Report) {
 /// A client and its commands count at the node that has its connection, so the figures of all nodes add up.
 fn report_clients(shard: &Shard, report: &mut Report) {
     let figures = &shard.redis.figures;
-    RETIRED.iter().for_each(|meaning| report.count(meaning, &[], 0));
     report.count(&REDIS_COMMANDS, &[], figures.total(Count::Commands));
     report.count(&REDIS_ERRORS, &[], figures.total(Count::Errors));
     report.count(&REDIS_EVICTED, &[], figures.total(Count::Evicted));
@@ -156,7 +149,6 @@ fn report_core(shard: &Shard, report: &mut Report) {
     report.number(&BUSY, &[], turns.sum);
     report.buckets(&TURNS, &[], turns);
     report.count(&HANDSHAKES, &[], shard.common.tls_acceptor.count());
-    report.count(&RESTS, &[], 0);
 }
 
 /// All figures of this core.

@@ -17,7 +17,7 @@ use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, v
 use ringkv_base::time::Mono;
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::Class;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_redis::session::call::lacks_password;
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Kept;

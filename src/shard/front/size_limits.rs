@@ -8,7 +8,7 @@ use super::census::{HURRY, IDLE_LOOK_EVERY, LOOK_EVERY};
 use ringkv_base::limits::TENANTS_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
-use ringkv_engine::usage::ROW_BYTES;
+use ringkv_engine::space::usage::ROW_BYTES;
 use ringkv_io::Class;
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::failure::Failure;

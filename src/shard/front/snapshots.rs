@@ -3,8 +3,8 @@
 use super::shard::Shard;
 use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
-use ringkv_engine::recover::{exists, remove_all};
-use ringkv_keyspace::moment::Step;
+use ringkv_engine::folder::recover::{exists, remove_all};
+use ringkv_keyspace::readers::moment::Step;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_runtime::node::{PARTIAL_SNAPSHOT, SNAPSHOT_NAMES, is_snapshot_name};
 use ringkv_wire::command::ErrorCode;

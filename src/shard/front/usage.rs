@@ -2,8 +2,8 @@
 
 use ringkv_base::limits::DATABASES;
 use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{Flag, How, find};
-use ringkv_command::words::row_of;
 use ringkv_runtime::Common;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::usage::Target;

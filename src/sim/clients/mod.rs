@@ -7,8 +7,8 @@ pub(crate) mod workload;
 pub(crate) mod writers;
 
 use ringkv_io::Io;
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::sim::{Faults, MachineId, World};
-use ringkv_io::wakers::Wakers;
 use ringkv_wire::command::{Command, Hello, HelloWants, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 use std::time::Duration;
 

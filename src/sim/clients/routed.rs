@@ -2,7 +2,7 @@
 
 use ringkv_client::router::{Action, LinkId, Options, PipelineRun, Router, Ticket};
 use ringkv_client::{Answer, ClientConfig, ClientError, Command, Routing};
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::{Class, Io, Socket, SocketAddr};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

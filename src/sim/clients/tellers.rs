@@ -13,7 +13,7 @@ use crate::conflicts::until_true;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_client::{Answer, ClientError, Data};
-use ringkv_cluster::linearize::{Did, Op, is_linearizable};
+use ringkv_cluster::checks::linearize::{Did, Op, is_linearizable};
 use ringkv_io::{Io, SocketAddr};
 use ringkv_wire::command::{Command, Condition, Delete, Level, LevelsAsked, Put, WriteOptions};
 use std::cell::RefCell;

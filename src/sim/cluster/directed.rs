@@ -4,7 +4,7 @@ use crate::cluster::shape::Shape;
 use crate::cluster::{FaultSet, Run, Setup};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::forget::FORGET_LAG_MS;
+use ringkv_cluster::repair::forget::FORGET_LAG_MS;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use crate::checks::final_look::Quiet;
 use crate::cluster::catch_up_tests::three_nodes;
 use crate::cluster::{COMPARED, Run, address};
 use ringkv_client::Answer;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_io::{Io, SocketAddr};
 use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
 use std::time::Duration;

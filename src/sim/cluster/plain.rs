@@ -1,4 +1,4 @@
-//! The clients of `ringkv sim --cluster`, which use plain values at a quorum, and the checks at the end of their run.
+//! The clients of `cargo sim --cluster`, which use plain values at a quorum, and the checks at the end of their run.
 
 use super::{COMPARED, FIVE_REPLICAS, LATE_MS_MAX, ONE_REPLICA, Run, STUCK, address};
 use crate::checks::agree::{AGREE_MAX, all_agree};

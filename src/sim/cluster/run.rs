@@ -1,5 +1,6 @@
-//! Many seeds of `cluster`: what `ringkv sim --cluster` does, and what they have to show.
+//! Many seeds of `cluster`: what `cargo sim --cluster` does, and what they have to show.
 
+use crate::SimRun;
 use crate::cluster::hardships;
 use crate::cluster::{
     FIVE_REPLICAS, FLOORS, FORGOTTEN, FaultSet, LOST_DATAGRAM, NO_GOSSIP, ONE_REPLICA, REFUSED, SHARD_STOPPED, Setup, run,
@@ -11,7 +12,6 @@ use crate::faults::rot;
 use crate::faults::{estranged, folders, revenants};
 use crate::seeds::{Kind, Outcome, Summary, Switch};
 use ringkv_cluster::coordinator::Planted;
-use ringkv_config::SimRun;
 
 /// Faults that every run of many seeds must have seen.
 const FAULTS_WANTED: &[&str] = &[

@@ -3,7 +3,7 @@
 use super::connection::{Checked, Connection, Port, Value, shown};
 use crate::databases::encoded;
 use ringkv_base::prng::Prng;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::sim::MachineId;
 use ringkv_io::{Class, Io};
 use std::cell::{Cell, RefCell};

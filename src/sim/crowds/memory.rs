@@ -2,7 +2,7 @@
 
 use super::connection::Checked;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, POOL_IDLE_BYTES_MAX, UNFINISHED_BYTES_FREE};
-use ringkv_io::ledger::HeapLedger;
+use ringkv_io::memory::ledger::HeapLedger;
 use ringkv_io::sim::{MachineId, World};
 use ringkv_runtime::plan::Plan;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Tests of what a run with crowds relies on: the heap ledger, and backpressure in the simulated network.
 
 use ringkv_io::SocketAddr;
-use ringkv_io::allocator::BySize;
-use ringkv_io::ledger::{HeapLedger, HeapUse};
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
+use ringkv_io::executor::wakers::Wakers;
+use ringkv_io::memory::allocator::BySize;
+use ringkv_io::memory::ledger::{HeapLedger, HeapUse};
 use ringkv_io::sim::{Faults, World};
-use ringkv_io::wakers::Wakers;
 use std::cell::Cell;
 use std::hint::black_box;
 use std::path::Path;

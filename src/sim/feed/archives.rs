@@ -1,4 +1,4 @@
-//! `ringkv sim --archives`: two regions, an archive and a consumer live through days with an operator (rules T7, T9 and T12).
+//! `cargo sim --archives`: two regions, an archive and a consumer live through days with an operator (rules T7, T9 and T12).
 //!
 //! Nodes crash, clocks are wrong, and the store fails and loses objects. Disks rot, fill, hang, are set back and are cloned. The operator
 //! switches, promotes, rehearses and restores, and is interrupted. The one check: **whatever succeeds equals a true moment of the source.**
@@ -15,8 +15,8 @@ mod days;
 mod store;
 mod tools;
 
+use crate::SimRun;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use ringkv_config::SimRun;
 use ringkv_feed::Omitted;
 
 const RESTORED: &str = "moments restored";

@@ -5,7 +5,7 @@ use crate::gossip::{Network, Start, World};
 use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::{Address, State, Versions};
 use ringkv_cluster::gossip::{Change, Timing};
-use ringkv_cluster::registry::{Member, Members};
+use ringkv_cluster::liveness::registry::{Member, Members};
 use std::time::Duration;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;

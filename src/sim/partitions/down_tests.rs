@@ -6,7 +6,7 @@ use crate::cluster::address;
 use crate::cluster::orders::send;
 use crate::databases::{REDIS_PORT, Talk, lines};
 use ringkv_io::SocketAddr;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_io::sim::World;
 use std::time::Duration;
 

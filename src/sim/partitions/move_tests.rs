@@ -2,7 +2,7 @@
 
 use super::directed::{Directed, UNKNOWN, keys};
 use ringkv_client::Data;
-use ringkv_cluster::words::join_words;
+use ringkv_cluster::topology::words::join_words;
 use ringkv_wire::command::Level;
 use std::time::Duration;
 

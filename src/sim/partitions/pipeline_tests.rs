@@ -2,7 +2,7 @@
 
 use super::directed::{Directed, keys};
 use crate::databases::{Talk, encoded, lines};
-use ringkv_command::stress::Stress;
+use ringkv_command::db::stress::Stress;
 use std::time::Duration;
 
 #[test]

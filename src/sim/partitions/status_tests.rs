@@ -1,7 +1,7 @@
 //! What `cluster status` and `can-stop` say about racks, half-dead nodes and moving keys.
 
 use super::directed::{Directed, keys};
-use ringkv_cluster::words::join_words;
+use ringkv_cluster::topology::words::join_words;
 
 #[track_caller]
 fn assert_refused(cluster: &Directed, words: &str, reason: &str) {

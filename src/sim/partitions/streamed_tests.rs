@@ -2,7 +2,7 @@
 
 use super::directed::Directed;
 use crate::databases::{Talk, encoded, lines};
-use ringkv_command::stress::{Path, Size, Stress};
+use ringkv_command::db::stress::{Path, Size, Stress};
 use ringkv_io::Io;
 use std::time::Duration;
 

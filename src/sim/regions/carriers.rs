@@ -3,7 +3,7 @@
 use super::network::Network;
 use super::values::Ledger;
 use ringkv_io::Class;
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use ringkv_regions::cell::cells_of;
 use ringkv_regions::shipper::Shipper;
 use ringkv_regions::source::{Answer, Target};

@@ -22,7 +22,7 @@ use crate::databases::{Model, Talk, apply, draw, encoded, lines, read_model, str
 use crate::faults::ages::Calendar;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
-use ringkv_cluster::linearize::{Did, Op, is_linearizable};
+use ringkv_cluster::checks::linearize::{Did, Op, is_linearizable};
 use ringkv_io::sim::World;
 use ringkv_io::{Class, Task};
 use ringkv_peers::watcher::LeaderWatcher;

@@ -1,11 +1,11 @@
-//! Many seeds of `scenario`: what `ringkv sim` does, and what they have to show.
+//! Many seeds of `scenario`: what `cargo sim` does, and what they have to show.
 
+use crate::SimRun;
 use crate::databases;
 use crate::faults::ages::DAYS;
 use crate::feed::REPLAYED;
 use crate::scenario::{self, FaultSet, GAVE_WAY, Setup, run};
 use crate::seeds::{Kind, Outcome, Summary, Switch};
-use ringkv_config::SimRun;
 use ringkv_engine::Planted;
 
 /// Faults that every run of many seeds must have seen.

@@ -5,11 +5,11 @@ use super::reply::Reply;
 use super::writer::Word;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::WallMs;
+use ringkv_command::db::stress::Stress;
 use ringkv_command::db::{CommandError, Content, Db, Done, Keyspace, New, Space, Stored, Writes};
-use ringkv_command::ends::take_apart;
-use ringkv_command::stress::Stress;
+use ringkv_command::storage::ends::take_apart;
+use ringkv_command::table::words::row_of;
 use ringkv_command::table::{Command, CommandSpec, How};
-use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::collections::BTreeMap;
 

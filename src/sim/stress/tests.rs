@@ -9,7 +9,7 @@ use crate::checks::planted::assert_breaks;
 use crate::databases::Talk;
 use crate::scenario::planted_tests::{live, node};
 use crate::seeds::{Kind, Setup};
-use ringkv_command::stress::{Path, Stress};
+use ringkv_command::db::stress::{Path, Stress};
 use ringkv_keyspace::leading::Planted;
 
 #[test]

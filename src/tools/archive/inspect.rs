@@ -7,7 +7,7 @@ use crate::feed::values::event_of;
 use ringkv_base::checksum::{hash64, hash64_seeded};
 use ringkv_base::record::Body;
 use ringkv_base::units;
-use ringkv_command::glob;
+use ringkv_command::keys::glob;
 use ringkv_config::command::{Endpoint, moment::show};
 use ringkv_feed::archive::{Cursor, Log, Manifest, Segment, Survey, time_of};
 use ringkv_feed::change::{Effect, Target};

@@ -8,7 +8,7 @@ use super::merging::Importer;
 use super::{Extras, Job, Tally, catalog, connect, plain, say, server};
 use ringkv_base::codec::Malformed;
 use ringkv_client::{Client, ClientConfig, Field, NamespaceOptions, PolicyInfo};
-use ringkv_command::glob;
+use ringkv_command::keys::glob;
 use ringkv_config::command::Selection;
 use std::cmp::Ordering;
 use std::io::Read;

@@ -9,7 +9,7 @@ use super::service::{News, RETRY_AFTER};
 use crate::backup::show;
 use crate::local::Screen;
 use ringkv_client::{Batch, ClientConfig, Data};
-use ringkv_command::glob;
+use ringkv_command::keys::glob;
 use ringkv_config::command::CopyFlags;
 use ringkv_feed::anchor::Anchor;
 use ringkv_feed::change::{Change, Effect, Target};

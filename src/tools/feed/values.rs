@@ -15,7 +15,7 @@ use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::Malformed;
 use ringkv_base::record::{Body, Record, Version};
 use ringkv_client::{Batch, ClientConfig, Data};
-use ringkv_command::glob;
+use ringkv_command::keys::glob;
 use ringkv_config::command::CopyFlags;
 use ringkv_conflict::describe::describe;
 use ringkv_io::host;

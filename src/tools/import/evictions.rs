@@ -4,8 +4,8 @@
 
 use super::link::{Link, Server};
 use super::{Signals, facts};
-use ringkv_io::dial::IsOver;
 use ringkv_io::host;
+use ringkv_io::net::dial::IsOver;
 use ringkv_wire::reply::Reply;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::snapshot::{Snapshot, is_snapshot};
 use super::target::{Stop, Target};
 use super::{Signals, show};
 use ringkv_command::rdb::decoder::Input as _;
-use ringkv_io::{draft, host};
+use ringkv_io::{disk::draft, host};
 use ringkv_wire::resp::{OwnedArgs, RequestReader};
 use std::ffi::OsStr;
 use std::io::{self, Read};

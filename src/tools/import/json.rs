@@ -66,7 +66,7 @@ pub(super) enum Dialect {
 
 impl Dialect {
     pub(super) fn of_redis(version: &[u8]) -> Dialect {
-        let mut numbers = version.split(|byte| *byte == b'.').map_while(ringkv_command::stream::number);
+        let mut numbers = version.split(|byte| *byte == b'.').map_while(ringkv_command::streams::stream::number);
         numbers.next().zip(numbers.next()).map_or(Dialect::Unknown, |(major, minor)| Dialect::Redis(major, minor))
     }
 

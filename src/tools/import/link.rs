@@ -3,8 +3,8 @@
 use super::show;
 use ringkv_base::limits::ELEMENT_BYTES_MAX;
 use ringkv_client::secure::TlsFiles;
-use ringkv_io::dial::{Dialled, IsOver, dial};
 use ringkv_io::host;
+use ringkv_io::net::dial::{Dialled, IsOver, dial};
 use ringkv_tls::pipe::{Pipe, Secured};
 use ringkv_wire::reply::{self, Batch, Reply};
 use std::io::{BufReader, ErrorKind, Read};

@@ -10,7 +10,7 @@ use super::masters::{MOVED, Slots};
 use super::rewrite::{Rewriter, unchanged};
 use super::target::{Change, Stop, Target, describe};
 use ringkv_base::limits::DATABASES;
-use ringkv_command::stream::number;
+use ringkv_command::streams::stream::number;
 use ringkv_command::table::{self, How, Server};
 use ringkv_io::host;
 use ringkv_wire::resp::{Args, OwnedArgs};

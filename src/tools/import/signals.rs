@@ -1,8 +1,8 @@
 //! Counts SIGINT and SIGTERM for all threads of an import. The first asks for an orderly end, and the second for one at once.
 
 use ringkv_base::time::Mono;
-use ringkv_io::dial::IsOver;
 use ringkv_io::host;
+use ringkv_io::net::dial::IsOver;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -143,7 +143,7 @@ impl<'i, R: Read> Snapshot<'i, R> {
                 (b"aof-preamble" | b"aof-base", value) if *value == *b"1" => return Ok(Some(Record::BaseOfLog)),
                 (b"valkey-ver", _) => self.dialect = Dialect::Valkey,
                 (b"redis-ver", value) if self.dialect != Dialect::Valkey => self.dialect = Dialect::of_redis(&value),
-                (b"repl-stream-db", value) => self.stream_database = ringkv_command::stream::number(&value).unwrap_or(0),
+                (b"repl-stream-db", value) => self.stream_database = ringkv_command::streams::stream::number(&value).unwrap_or(0),
                 _ => {}
             },
             LIBRARY => return Ok(Some(Record::Library(decoder.text()?.into_owned()))),

@@ -8,7 +8,7 @@ use super::link::{Link, Server};
 use super::masters::{self, Slots};
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::time::Mono;
-use ringkv_io::dial::IsOver;
+use ringkv_io::net::dial::IsOver;
 use ringkv_io::{IpAddr, host};
 use ringkv_wire::reply::{Batch, Reply};
 use std::rc::Rc;

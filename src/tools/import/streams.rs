@@ -5,8 +5,8 @@
 use super::large::Pace;
 use super::{Fate, Import, Item, plan};
 use ringkv_command::migrate::piece::{self, GroupHash, ITEM_BYTES_MAX, entry_fields};
-use ringkv_command::stream::Id;
-use ringkv_command::stream::producers::Idempotency;
+use ringkv_command::streams::stream::Id;
+use ringkv_command::streams::stream::producers::Idempotency;
 use ringkv_io::host;
 use ringkv_wire::reply::Reply;
 

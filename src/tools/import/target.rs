@@ -419,7 +419,7 @@ impl<'a> Target<'a> {
 /// Asks the node for its bound. If it does not tell, the result is what every node takes.
 fn request_bytes_max(node: &mut Link) -> Result<usize, String> {
     let told = streams::text(&node.one(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?, "proto-max-bulk-len");
-    let value_bytes = told.and_then(|text| ringkv_command::stream::number(&text)).unwrap_or(0) as usize;
+    let value_bytes = told.and_then(|text| ringkv_command::streams::stream::number(&text)).unwrap_or(0) as usize;
     Ok(value_bytes.clamp(VALUE_BYTES_MAX, STRING_BYTES_MAX) + REDIS_REQUEST_BYTES_MAX - VALUE_BYTES_MAX)
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Failure, say};
 use ringkv_client::Client;
-use ringkv_cluster::words::{AS_JSON, Words, parse};
+use ringkv_cluster::topology::words::{AS_JSON, Words, parse};
 use ringkv_config::exit;
 use serde_json::{Value, json};
 

@@ -6,10 +6,10 @@ use crate::common::dialogue::answers;
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 use ringkv::backup::{Extras, restore, save};
+use ringkv::base::limits::{ELEMENT_BYTES_MAX, KEY_BYTES_MAX, STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv::base::prng::Prng;
 use ringkv::client::{Context, Data, NamespaceChanges, NamespaceOptions, PolicyInfo, TimeToLive};
 use ringkv::io::host;
-use ringkv::limits::{ELEMENT_BYTES_MAX, KEY_BYTES_MAX, STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv::wire::reply::Reply;
 use std::time::Duration;
 

@@ -5,8 +5,8 @@ use crate::common::{Folder, Node};
 use ringkv::base::prng::Prng;
 use ringkv::client::Data;
 use ringkv::command::migrate::piece::{Cut, GroupHash, Item, Progress};
-use ringkv::command::stream::Id;
-use ringkv::command::stream::producers::{Idempotency, Message};
+use ringkv::command::streams::stream::Id;
+use ringkv::command::streams::stream::producers::{Idempotency, Message};
 
 /// Copies a key to `copy` in pieces of about 300 bytes. Each is sent twice, and `between` runs after each.
 fn copy(keys: &mut Keys, key: &str, between: &mut dyn FnMut(&mut Keys)) -> Vec<Vec<u8>> {

@@ -2,7 +2,7 @@
 
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node, PATIENCE, becomes, one_core};
-use ringkv::limits::ELEMENT_VALUE_BYTES_MAX;
+use ringkv::base::limits::ELEMENT_VALUE_BYTES_MAX;
 
 /// Sends a command whose last word is long.
 fn ask_with(client: &mut Typed, line: &str, value: &str) -> String {

@@ -36,7 +36,7 @@ fn a_reply_above_the_bound_shows_its_moment_and_keeps_no_writer_waiting() {
     read_much(&node, || Typed::connect(node.redis).dialogue("set key new -> +OK; get key -> new; flushall -> +OK"));
     assert!(peak_bytes(&node) < BOUND_BYTES, "{}", peak_bytes(&node));
     assert!(becomes(PATIENCE, || node.metric("ringkv_replies_streamed_total") == 1.0));
-    assert_eq!(["memory_overdrafts_total", "spill_available", "spill_bytes"].map(|name| node.metric(&format!("ringkv_{name}"))), [0.0; 3]);
+    assert_eq!(node.metric("ringkv_memory_overdrafts_total"), 0.0);
 }
 
 #[test]

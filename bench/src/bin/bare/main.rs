@@ -7,12 +7,12 @@
 mod quorum;
 
 use quorum::{Log, Quorum};
+use ringkv::base::limits::BLOCK_BYTES;
+use ringkv::io::driver::op::OpenHow;
 use ringkv::io::driver::{Backend, Driver};
 use ringkv::io::executor::Executor;
-use ringkv::io::op::OpenHow;
-use ringkv::io::wakers::Wakers;
+use ringkv::io::executor::wakers::Wakers;
 use ringkv::io::{Class, File, Io, Socket};
-use ringkv::limits::BLOCK_BYTES;
 use std::error::Error;
 use std::io;
 use std::num::NonZeroU8;

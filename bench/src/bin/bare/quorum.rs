@@ -3,10 +3,10 @@
 //! A get asks one replica. A put asks one for its clock, sends its record to all, and waits for two durable copies.
 //! The messages of a turn share one send, and the records that come during a write share the next one.
 
-use ringkv::io::op::OpenHow;
-use ringkv::io::signal::Signal;
+use ringkv::base::limits::BLOCK_BYTES;
+use ringkv::io::driver::op::OpenHow;
+use ringkv::io::executor::signal::Signal;
 use ringkv::io::{Class, File, Io, Socket};
-use ringkv::limits::BLOCK_BYTES;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::path::Path;

@@ -13,7 +13,7 @@ use crate::wal::segments::segment_number;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::record::NAMESPACE_SYSTEM;
-use ringkv_io::op::OpenHow;
+use ringkv_io::driver::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::path::Path;
 

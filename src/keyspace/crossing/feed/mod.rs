@@ -22,7 +22,7 @@ use ringkv_feed::id::{Id, Stamp};
 use ringkv_feed::page::{LongRow, Page};
 use ringkv_feed::state::{Role, State};
 use ringkv_io::Class;
-use ringkv_io::signal::race;
+use ringkv_io::executor::signal::race;
 use ringkv_spread::PartitionId;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

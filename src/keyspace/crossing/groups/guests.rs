@@ -15,7 +15,7 @@ use crate::upkeep;
 use ringkv_base::limits::VOLUMES;
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_engine::EngineError;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::{Class, Io};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::receipt::Receipt;

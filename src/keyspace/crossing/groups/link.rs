@@ -11,7 +11,7 @@ use super::frames::{Expected, Frame, expected};
 use crate::places::Part;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::EngineError;
-use ringkv_io::signal::{Signal, either, race};
+use ringkv_io::executor::signal::{Signal, either, race};
 use ringkv_io::{Class, Socket};
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
 use ringkv_spread::line::{Due, Fence, LockEpochs};

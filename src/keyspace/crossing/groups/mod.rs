@@ -24,7 +24,7 @@ use frames::Frame;
 use guests::Visitor;
 pub(super) use link::{Link, Tenure};
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
-use ringkv_io::signal::{Signal, all};
+use ringkv_io::executor::signal::{Signal, all};
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::OtherGroups;
 use ringkv_spread::line::Guests;

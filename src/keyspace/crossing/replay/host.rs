@@ -11,7 +11,7 @@ use ringkv_base::time::WallMs;
 use ringkv_engine::EngineError;
 use ringkv_feed::window::Batch;
 use ringkv_io::Boxed;
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_spread::PartitionId;
 use std::rc::Rc;
 

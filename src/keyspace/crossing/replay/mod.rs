@@ -31,7 +31,7 @@ use ringkv_feed::id::Id;
 use ringkv_feed::page::Page;
 use ringkv_feed::state::{Order, Refusal, Role};
 use ringkv_feed::window::{Bounds, RECLAIM_LAG_MS, Site, batches_of, plan};
-use ringkv_io::signal::all;
+use ringkv_io::executor::signal::all;
 use ringkv_io::{Boxed, Class};
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;

@@ -22,7 +22,7 @@ use crate::client::Topic;
 use crate::cores::words::{Question, Told, Word};
 use crate::pubsub::flow::Flow;
 use crate::pubsub::subscriptions::VISITORS_FROM;
-use ringkv_keyspace::coded::coded_enum;
+use ringkv_keyspace::messages::coded::coded_enum;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::mailbox::Letter;

@@ -16,7 +16,7 @@ use ringkv_quorum::merging::failure::Failure;
 use ringkv_redis::calls::Terms;
 use ringkv_redis::calls::commands::CallCommands;
 use ringkv_redis::calls::replicas::Wanted;
-use ringkv_redis::nearest;
+use ringkv_redis::routing::nearest;
 use ringkv_redis::session::call::{lacks_password, serve_call};
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
 use ringkv_runtime::stats::DataKind;

@@ -3,7 +3,7 @@
 //!
 //! That happens around commands over several partitions, reads from replicas, and moves of keys. A request without keys depends on all.
 
-use ringkv_io::signal::Signal;
+use ringkv_io::executor::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;

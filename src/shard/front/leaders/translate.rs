@@ -5,7 +5,7 @@ use ringkv_base::record::Version;
 use ringkv_cluster::quorum::majority;
 use ringkv_command::db::{TOO_MUCH, WRONG_TYPE};
 use ringkv_command::native::ANSWER_TOO_LARGE;
-use ringkv_keyspace::run::{CLUSTER_DOWN, DISK_FULL};
+use ringkv_keyspace::execution::run::{CLUSTER_DOWN, DISK_FULL};
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_redis::jobs::call_ids::{IN_DOUBT, NOT_RECORDED};
 use ringkv_wire::call::{Item, encode_called, items};

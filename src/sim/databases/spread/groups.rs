@@ -1,17 +1,17 @@
-//! `ringkv sim --spread`: the clusters and faults of `cluster`, with databases that are spread over its nodes, and the clients of `spread`.
+//! `cargo sim --spread`: the clusters and faults of `cluster`, with databases that are spread over its nodes, and the clients of `spread`.
 //!
 //! Clients connect to any node. One that gets no answer, or hears that a group has no leader, connects anew. After the faults all keys must
 //! come to rest, and no lock and no outbox row may stay.
 
 use super::super::{ANSWERED, REDIS_PORT, Talk, lines};
 use super::{Client, LARGE, ROLES, Shared, has_bulk};
+use crate::SimRun;
 use crate::clients::add_quick_core;
 use crate::cluster::run::few_switches;
 use crate::cluster::{self, FaultSet, Run};
 use crate::feed::{REPLAYED, Recorder};
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use ringkv_base::prng::Prng;
-use ringkv_config::SimRun;
 use ringkv_io::sim::World;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_keyspace::leading::Planted;

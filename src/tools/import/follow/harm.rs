@@ -10,7 +10,7 @@
 
 use crate::import::link::Link;
 use crate::import::state::State;
-use ringkv_command::stream::number;
+use ringkv_command::streams::stream::number;
 use ringkv_wire::reply::{Batch, Reply};
 
 /// A sign of life. Redis assumes offset 0 of a new replica, so a source that is at 0 itself is told 1, where no command ends.

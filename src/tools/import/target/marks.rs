@@ -70,7 +70,7 @@ impl Marks {
         let Some(Reply::Array(fields)) = reply else { return Ok(None) };
         match &fields[..] {
             [Reply::Bulk(import), _] if *import != self.import => Err(Stop::Fatal("another import has taken over the node".to_owned())),
-            [Reply::Bulk(_), Reply::Bulk(batches)] => Ok(ringkv_command::stream::number(batches)),
+            [Reply::Bulk(_), Reply::Bulk(batches)] => Ok(ringkv_command::streams::stream::number(batches)),
             _ => Ok(None),
         }
     }

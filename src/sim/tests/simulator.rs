@@ -1,9 +1,10 @@
 //! A few short seeds of each kind of simulation, in stress mode. `tests/program/seeds.rs` has the long runs. The directed tests of
 //! planted bugs lie beside the code, mostly in files called `planted_tests.rs`.
 
-use ringkv::command::stress::Stress;
-use ringkv::sim::seeds::{Kind, Outcome, Setup};
-use ringkv::sim::{Groups, cluster, conflicts, crowds, partitions, replicated, scenario, stress};
+use ringkv_command::db::stress::Stress;
+use ringkv_sim::seeds::{Kind, Outcome, Setup};
+use ringkv_sim::{Groups, cluster, conflicts, crowds, partitions, replicated, scenario, stress};
+use std::process::Command;
 
 fn run<K: Kind>(seed: u64) -> Outcome {
     let setup = Setup { commands: K::COMMANDS / 20, ..Setup::<K>::of(seed, None) };
@@ -42,4 +43,13 @@ kinds! {
     strict_namespaces: partitions::Partitions,
     all_commands: stress::Stressed,
     slow_clients: crowds::Crowds,
+}
+
+#[test]
+fn the_program_runs_a_seed_and_refuses_flags_that_contradict() {
+    let start = |flags: &str| Command::new(env!("CARGO_BIN_EXE_ringkv-sim")).args(flags.split(' ')).output().unwrap();
+    let ran = start("--seed 1 --commands 100");
+    assert!(ran.status.success() && String::from_utf8_lossy(&ran.stdout).contains("seed 1 commands "), "{ran:?}");
+    let refused = start("--seed 1 --seeds 2");
+    assert!(refused.status.code() == Some(2) && String::from_utf8_lossy(&refused.stderr).contains("--seeds"), "{refused:?}");
 }

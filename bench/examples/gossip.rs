@@ -1,6 +1,8 @@
-//! The figures of membership: many nodes on virtual time (`ringkv::sim::gossip`), one datagram of a hundred lost.
+//! The figures of membership: many nodes on virtual time (`ringkv_sim::gossip`), one datagram of a hundred lost.
 //!
-//!   gossip [NODES] [SEED]    lines of text; exit code 1 if a goal is missed. A minute for 1,000 nodes
+//!   cargo run --profile sim -p bench --example gossip [NODES] [SEED]
+//!
+//! It prints lines of text, and ends with code 1 if a goal is missed. 1,000 nodes take a minute.
 //!
 //! Definitions. A *round* is one gossip interval. A *wrong suspicion* is one that arises in any node's table about a node that runs, is not
 //! paused and not cut off, whether it is contradicted later or not; a *wrong death*, the same for a verdict. Wrong suspicions at 1 % loss
@@ -10,7 +12,7 @@
 use ringkv::base::time::Mono;
 use ringkv::cluster::gossip::member::State;
 use ringkv::cluster::gossip::{Change, Counters, Timing};
-use ringkv::sim::gossip::{Network, Start, World};
+use ringkv_sim::gossip::{Network, Start, World};
 use std::process::ExitCode;
 use std::time::Duration;
 
