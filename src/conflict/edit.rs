@@ -2,7 +2,7 @@
 
 use super::item::Horizon;
 use super::share::{Dot, Entry, Payload, RESET, Replaced, ReplicaName, Share};
-use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, ShareCell, Sort, State, WHOLE};
+use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, ShareCell, State, WHOLE};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::{CHUNK_BYTES, MERGING_KEY_BYTES_MAX, MERGING_MEMBER_BYTES_MAX, MERGING_WRITE_BYTES_MAX};
 use ringkv_base::record::Version;

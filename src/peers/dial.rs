@@ -1,7 +1,6 @@
 //! Opens a link to another node: to one of its cores, or to its databases.
 
 use super::announce::Contacts;
-use crate::release;
 use ringkv_base::drill;
 use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX, PEER_VERSION_MIN};
 use ringkv_cluster::gossip::wire::Key;

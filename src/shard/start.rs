@@ -344,7 +344,6 @@ async fn assemble(
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());
     let shared = Rc::new(Shared::new(common.clone(), seed, plan.memory_bytes));
-    if let Some(leading) = &leading {}
     let group = leading.as_ref().map(|leading| leading.nodes.group());
     let databases = Rc::new(Databases::new(&shared, (core, node.cores), group, node.vnodes));
     let lanes = cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()).or(watcher).map(|it| Lanes::new(it, &common));

@@ -236,12 +236,12 @@ pub fn all_takers(topology: &Topology, vnode: u32) -> BTreeSet<u64> {
 /// Who takes a vnode over for namespaces with `rf` replicas: its pending owners that do not own it.
 fn takers(topology: &Topology, vnode: u32, rf: usize) -> Vec<u64> {
     let replicas = topology.replicas(vnode, rf);
-    let new = takers_among(topology, replicas.owners, replicas.pending.unwrap_or_default());
+    let new = takers_among(replicas.owners, replicas.pending.unwrap_or_default());
     new.map(|index| topology.nodes()[usize::from(index)].spec.id).collect()
 }
 
 /// If the owners become two fewer, a majority of those that stay may lack a write. Then they take over, too.
-pub(super) fn takers_among<'a>(topology: &Topology, owners: &'a [u16], pending: &'a [u16]) -> impl Iterator<Item = u16> + use<'a> {
+pub(super) fn takers_among<'a>(owners: &'a [u16], pending: &'a [u16]) -> impl Iterator<Item = u16> + use<'a> {
     let shrinks = pending.len() + 2 <= owners.len();
     pending.iter().copied().filter(move |index| shrinks || !owners.contains(index))
 }

@@ -183,7 +183,8 @@ pub(crate) fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     db.want(triples().map(|(key, ..)| key))?;
     let (mut values, mut quota) = (Vec::new(), db.quota());
     for (key, path, json) in triples() {
-        let is_there = Old::of(db, key)?.is_some();
+        // A key of another type fails the whole command.
+        Old::of(db, key)?;
         let value = Value::parse(db, json)?;
         quota.hold(value.text.len())?;
         if !is_root(path) {

@@ -10,7 +10,7 @@ use crate::rdb::write::{Sink, payload};
 use crate::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices};
 use crate::storage::collection::{List, Members, SortedSet};
 use crate::storage::tree::Builder;
-use crate::streams::stream::producers::{Message, Producers};
+use crate::streams::stream::producers::Message;
 use crate::streams::stream::{ENTRIES, Group, Pending, Stream, TOO_MANY_NAMES, entry_of};
 use crate::strings::integer;
 use ringkv_base::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX};

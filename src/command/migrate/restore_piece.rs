@@ -11,7 +11,6 @@ use crate::db::{Class, CommandError, Db, Done, SYNTAX};
 use crate::hashes::{check_element, check_value};
 use crate::json;
 use crate::storage::collection::{List, Members, SortedSet};
-use crate::streams::stream::producers::Producers;
 use crate::streams::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
 use crate::strings::long_strings::{Text, too_long};
 use ringkv_base::codec::Reader;

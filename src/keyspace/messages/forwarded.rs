@@ -1,16 +1,16 @@
 //! Commands that go to the partition of their keys, their replies, and the bytes of both.
 
-use crate::execution::program::{Program, Step, Work};
+use crate::execution::program::{Program, Work};
 use crate::messages::coded::{Coded, Decoded};
 use ringkv_acl::UserId;
-use ringkv_base::codec::{Malformed, Reader, put_bytes};
+use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::VOLUMES;
 use ringkv_command::server::publish;
 use ringkv_command::table::words::row_of;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_runtime::conn::MOVED_BYTES_MIN;
 use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_wire::resp::{Answer, Args, OwnedArgs};
+use ringkv_wire::resp::{Answer, Args};
 use std::ops::Range;
 
 /// Commands of a client whose keys seem to lie in one partition.

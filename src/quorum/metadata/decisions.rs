@@ -5,7 +5,7 @@
 //! every other node's once in a while, so a node that was away when they changed gets them when it is back.
 
 use crate::cluster::{Cluster, lost_disk};
-use ringkv_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, PEER_FRAME_BYTES_MAX};
+use ringkv_base::limits::{CLUSTER_VERSION, PEER_FRAME_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, Mono};
 use ringkv_cluster::quorum::majority;

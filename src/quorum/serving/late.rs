@@ -8,7 +8,7 @@ use ringkv_io::Class;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::frame::FrameReader;
-use ringkv_wire::peer::{AnyMessage, Head, Message, Refusal, Road, decode_any, encode, encode_repair};
+use ringkv_wire::peer::{AnyMessage, Head, Message, Road, decode_any, encode, encode_repair};
 use ringkv_wire::peer_repair::{Ask, Question, RepairMessage};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;

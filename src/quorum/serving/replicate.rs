@@ -24,7 +24,6 @@ use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
 use ringkv_peers::dial::LinkWish;
 use ringkv_peers::dial::pass_gate;
-use ringkv_peers::release;
 use ringkv_runtime::answers::shown_after;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;

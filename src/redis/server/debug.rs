@@ -6,7 +6,7 @@ use ringkv_command::keys::glob::{self, fits};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
-const HELP: [&str; 19] = [
+const HELP: [&str; 17] = [
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ERROR <text>",
     "    Answers with this error.",

@@ -59,7 +59,7 @@ fn layout_of(redis: &Redis, cut: &Cut) -> Option<Vec<u8>> {
     Some(out)
 }
 
-fn step_of_read(redis: &Redis, args: Args<'_>) -> Result<Step, CommandError> {
+fn step_of_read(args: Args<'_>) -> Result<Step, CommandError> {
     let index = number(&args[4])?;
     Ok(match () {
         () if args.is(1, "read") => Step::Read { index, form: Form::Rows, piece: number(&args[5])? },
@@ -99,7 +99,7 @@ async fn run(redis: &Rc<Redis>, args: Args<'_>) -> Result<Vec<u8>, CommandError>
         (b"begin", 2) => put_cut(redis, crossing.cut(PATIENCE, None).await?, &[], &mut out),
         (b"begin", 3) if args.is(2, "feed") => out = redis.ask_core(0, Question::Base).await.map_err(|error| storage_error(&error))?.text,
         (b"read" | b"from", 6) | (b"keys", 6..) => {
-            let step = step_of_read(redis, args)?;
+            let step = step_of_read(args)?;
             Answer { out: &mut out, is_resp3: false }.bulk(&crossing.step_of_cut(number(&args[2])?, number(&args[3])?, step).await?);
         }
         (b"keep", 3) => crossing.tell_cut(number(&args[2])?, &Step::Keep),

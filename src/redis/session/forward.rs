@@ -31,7 +31,6 @@ use ringkv_keyspace::messages::forwarded::{Replies, TAKES_PIECES};
 use ringkv_peers::masters::replica_id;
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::overdraft::NO_MEMORY;
-use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::reply::reply_len;
 use ringkv_wire::resp::{Args, OwnedArgs};

@@ -12,7 +12,6 @@ use ringkv_conflict::policy::Policy;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_quorum::metadata::namespace_changes::TableChange;
 use ringkv_redis::first_choice;
-use ringkv_redis::node::Node;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable, PortChoice};
 use ringkv_runtime::ticket::{Origin, Ticket};

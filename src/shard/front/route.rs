@@ -10,7 +10,7 @@ use super::several;
 use super::shard::Shard;
 use super::stamp::{self, keys_to_stamp};
 use super::strict::route::route_strict;
-use super::{audit, each_quorum, execute, own_keys, perform};
+use super::{audit, execute, own_keys, perform};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};

@@ -4,7 +4,6 @@ use super::scan;
 use crate::front::leaders::intake::{Intake, NO_CALL_ID};
 use crate::front::leaders::translate::command_of;
 use crate::front::several;
-use crate::front::shard::Shard;
 use ringkv_base::record::slot_of;
 use ringkv_command::table::{How, Server};
 use ringkv_keyspace::crossing::commands::LEAVES_NAMESPACE;
@@ -43,7 +42,7 @@ pub(crate) fn route_strict(intake: Intake<'_>) {
         return several::serve(shard, intake.ticket, form, body);
     }
     let (shape, words) = command_of(&request.command, namespace.default_ttl_ms);
-    match offered(shard, words) {
+    match offered(words) {
         Ok(commands) => intake.begin(volume, shape, commands).unwrap_or_else(|failure| failure.tell(&shard.common, ticket)),
         Err(why) if matches!(&request.command, Command::NamespaceCall { words } if is_transaction(words)) => {
             shard.common.answer(ticket, &Reply::Called(vec![Item::Error(&why)].into()));
@@ -57,7 +56,7 @@ fn have_one_slot<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
 }
 
 /// The commands, if all are about the keys of the namespace.
-fn offered(shard: &Shard, words: OwnedArgs) -> Result<CallCommands, String> {
+fn offered(words: OwnedArgs) -> Result<CallCommands, String> {
     use Server::{Dbsize, Echo, Flushdb, Keys, NativeScan, Ping, Randomkey, Scan};
     let commands = CallCommands::parse(words)?;
     let is_single = commands.single().is_some();
