@@ -38,11 +38,17 @@ mod damage_tests;
 #[cfg(test)]
 mod directed;
 #[cfg(test)]
+mod emptied_tests;
+#[cfg(test)]
 mod floor_tests;
 #[cfg(test)]
 mod founding_tests;
 mod hardships;
+#[cfg(test)]
+mod link_tests;
 pub(crate) mod losses;
+#[cfg(test)]
+mod move_tests;
 #[cfg(test)]
 mod namespace_tests;
 pub(crate) mod operator;

@@ -16,6 +16,8 @@ mod connection;
 mod habits;
 mod memory;
 #[cfg(test)]
+mod reply_tests;
+#[cfg(test)]
 mod tests;
 
 use crate::SimRun;

@@ -222,3 +222,19 @@ fn an_unreadable_sector_costs_only_the_keys_in_it() {
         });
     }
 }
+
+#[test]
+fn a_scrub_takes_one_failed_read_for_no_damage() {
+    Machine::new(1).live(async |engine, care, Machine(world, machine)| {
+        fill(engine, &mut Prng::new(1), 1, &mut Model::new()).await;
+        // The scrub begins with a table's tail. Reads are so slow that the disk is well again before the second one.
+        world.faults(*machine, |faults| (faults.read_error_one_in, faults.read_us) = (1, 100_000));
+        care.order_scrub();
+        while !world.stats().contains_key("EIO read") {
+            engine.core.io.sleep(Duration::from_millis(1)).await;
+        }
+        world.faults(*machine, |faults| *faults = Faults::default());
+        scrub(engine, care).await;
+        assert_eq!((care.condition().damaged_tables, care.take_news()), (0, Vec::new()));
+    });
+}

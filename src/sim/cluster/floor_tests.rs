@@ -1,4 +1,4 @@
-//! A write is retried under a version that the floors have passed.
+//! Floors rise: past a write that is then retried, and after a replica was silent.
 
 use crate::checks::buried::fill;
 use crate::checks::final_look::Quiet;
@@ -35,4 +35,22 @@ fn a_delete_below_the_floor_is_refused_while_the_value_is_on_disk() {
         Ok(())
     };
     assert_eq!(run.converse("a late retry", talk), Ok(()));
+}
+
+/// The replica keeps its links, but cannot store a fence. So only the leader's timeout ends the session.
+#[test]
+fn floors_rise_again_after_a_purge_whose_replica_fell_silent() {
+    let mut run = Run::without_faults(1, None, 3, 1);
+    run.pace.lag_ms = 1_000;
+    run.pace.dwell = Duration::ZERO;
+    (0..3).for_each(|node| run.start(node));
+    run.world.run_for(Duration::from_secs(2));
+    run.world.faults(run.nodes[2].machine, |faults| faults.disk_hangs = true);
+    run.world.run_for(Duration::from_secs(30));
+    run.world.faults(run.nodes[2].machine, |faults| faults.disk_hangs = false);
+    run.world.run_for(Duration::from_secs(5));
+    for node in [0, 1] {
+        let (void, lag_ms) = (run.figure(node, "forget_sessions_void_total"), run.figure(node, "forget_floor_lag_ms"));
+        assert!(void > 0 && (1..5_000).contains(&lag_ms), "node {node}: {void} void sessions, and floors lie {lag_ms} ms back");
+    }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 const LOADER: u64 = 7;
 
 /// Talks to one node at one level.
-fn at<T: 'static>(run: &mut Run, node: usize, level: Level, talk: impl AsyncFnOnce(&mut Quiet) -> T + 'static) -> T {
+pub(super) fn at<T: 'static>(run: &mut Run, node: usize, level: Level, talk: impl AsyncFnOnce(&mut Quiet) -> T + 'static) -> T {
     let node = address(run.nodes[node].machine);
     let talked = run.converse("a client", move |io| async move {
         let mut quiet = Quiet::open(io, node).await?;
@@ -56,9 +56,9 @@ fn only_a_read_at_a_majority_stores_a_merged_value() {
     assert!(!merges_again(&mut run, Level::One));
 }
 
-fn ask_cells<T: Wire>(run: &mut Run, ask: &Ask) -> T {
+pub(super) fn ask_cells<T: Wire>(run: &mut Run, node: usize, ask: &Ask) -> T {
     let bytes = ask.encode();
-    let answer = at(run, 0, Level::Quorum, async move |quiet| {
+    let answer = at(run, node, Level::Quorum, async move |quiet| {
         let words = Vec::from_iter([CELLS, b""].into_iter().chain(bytes.chunks(PIECE_BYTES)));
         quiet.ask(0, Command::Catalog { words: words.into() }).await
     });
@@ -74,7 +74,7 @@ fn deliver(run: &mut Run, keys: &[u8], record: Record<'_>) -> Vec<u8> {
     keys.iter().for_each(|key| Cell { key: &[*key], element: None, record }.put(&mut cells));
     let bundles = vec![Bundle { cells: Bytes(cells), ..Bundle::default() }];
     let delivery = Delivery { name: "newe".to_owned(), from: LOADER, to: 0, bundles, news: None };
-    let fates: Vec<Fate> = ask_cells(run, &Ask::Deliver { delivery });
+    let fates: Vec<Fate> = ask_cells(run, 0, &Ask::Deliver { delivery });
     run.world.run_for(Duration::from_millis(500));
     keys.iter().zip(fates).filter(|(_, fate)| *fate != Fate::Held).map(|(key, _)| *key).collect()
 }
@@ -96,7 +96,7 @@ fn renewed_deadlines_of_large_values_are_taken_a_few_at_a_time() {
     let mut run = new_cluster();
     run.await_version().unwrap();
     create_namespace(&mut run, "newest", 3).unwrap();
-    let map: Description = ask_cells(&mut run, &Ask::Change { name: "newe".to_owned(), change: Change::Load { id: LOADER } });
+    let map: Description = ask_cells(&mut run, 0, &Ask::Change { name: "newe".to_owned(), change: Change::Load { id: LOADER } });
     run.world.run_for(COMPARED);
     let written = Version::put(map.now_ms << HLC_COUNTER_BITS, 1);
     let expiry = Expiry { version: written, deadline_ms: map.now_ms + 600_000 };

@@ -6,11 +6,15 @@ use crate::folder::recover::{NodeConfig, NodeStore};
 use crate::space::room::merge_everything;
 use crate::store::EngineConfig;
 use crate::test_core::{on, open_alone};
+use crate::wal::Wal;
+use crate::wal::log::Journal;
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::core_of;
 use ringkv_io::Io;
 use ringkv_io::sim::{Faults, World};
 use std::path::Path;
+use std::rc::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Namespaces and deadlines. All lie in vnode 1.
@@ -97,4 +101,72 @@ fn rows_of_the_feed_enter_no_cell_cache_and_empty_none() {
         assert_eq!((engine.read_value(row, 0).await.unwrap().is_some(), engine.stats().cells.entries), (false, 1));
     });
     checked.expect("no crash");
+}
+
+/// The type of a journal that is gone. A replica's engine opens without it.
+enum NoJournal {}
+
+impl Journal for NoJournal {
+    fn admits(&self, _: usize) -> Result<(), EngineError> {
+        match *self {}
+    }
+
+    fn append(&self, _: Seq, _: &[u8]) {
+        match *self {}
+    }
+
+    fn room_bytes(&self) -> usize {
+        match *self {}
+    }
+
+    fn release(&self, _: Seq) {
+        match *self {}
+    }
+
+    fn wal(&self) -> &Wal {
+        match *self {}
+    }
+
+    fn has_lease(&self) -> bool {
+        match *self {}
+    }
+
+    fn copies(&self, _: Seq) -> (usize, usize) {
+        match *self {}
+    }
+
+    fn end_turn(&self) {
+        match *self {}
+    }
+
+    fn hold_after(&self, _: Seq) {
+        match *self {}
+    }
+}
+
+#[test]
+fn a_replica_whose_horizon_is_damaged_starts_and_reclaims_nothing() {
+    let world = World::new(1);
+    let machine = world.add_machine(Faults::default());
+    let written = on(&world, machine, async |io| {
+        let engine = open(&io, 1).await;
+        write(&engine, |batch, version| engine.put_horizon(batch, Some(200), version));
+        engine.flush().await.unwrap();
+        let table = engine.core.tables.tree().tables().next().cloned().unwrap();
+        (table.file.path.clone(), table.table.offset_of(b"").unwrap())
+    });
+    let (path, first_block) = written.unwrap();
+    let horizon_of_replica = || {
+        world.crash(machine);
+        on(&world, machine, async |io| {
+            let node = NodeConfig { cores: 1, vnodes: 16, identity: None, core_of };
+            let store = NodeStore::open(&io, Path::new("/data"), node).await.unwrap();
+            let config = EngineConfig { care: Some(Arc::default()), ..EngineConfig::new(0, 1 << 20, 7) };
+            let engine = Engine::open_with(&io, &store, config, Weak::<NoJournal>::new()).await.unwrap();
+            engine.core.tables.expiry().horizon.of(DATABASE_NAMESPACE_FIRST)
+        })
+    };
+    assert_eq!(horizon_of_replica(), Some(200));
+    world.rot(machine, &path, first_block).unwrap();
+    assert_eq!(horizon_of_replica(), Some(0));
 }
