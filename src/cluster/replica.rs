@@ -5,7 +5,7 @@
 //! answer waits until the data that it reports is durable. That holds for reads too, and for a write that was already there. So no answer
 //! shows data that a power loss could undo.
 //!
-//! The fences of rules L4 and G1 are passed in as a function, because the caller keeps the terms and floors. They apply to every `Road`.
+//! The fence of rule G1 is passed in, because the caller keeps the floors. It applies to every `Road`.
 
 use super::coordinator::Planted;
 use super::topology::{Standing, Topology};
@@ -17,14 +17,12 @@ use ringkv_wire::peer::{Digest, Head, Holds, Message, Refusal, Road};
 /// A position in the node's log. A record is durable once the log is durable up to its position. 0 is always durable.
 pub(crate) type Seq = u64;
 
-/// Whether the fences let a record through.
+/// Whether the fence lets a record through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fence {
     Open,
     /// Refused, unless the replica holds this version or a newer one (G1).
     UnlessHeld,
-    /// Refused, whatever the replica holds (L4).
-    Closed,
 }
 
 /// The versions that memory holds for a record's place, and the sequence at which they are durable. If memory holds none, the disk is not
@@ -55,8 +53,6 @@ impl Held {
 
 /// The digest of a record, or of an absent key's floor (V1). It has the versions, the deadline and whether there is a value. One version
 /// is one value, so the value itself is not needed.
-///
-/// Releases up to 0.1.14 hash the value. Their digests never equal these, so a coordinator then asks for the whole record.
 #[inline]
 pub fn digest_of(cell: Result<Record<'_>, Version>) -> Digest {
     match cell {
@@ -121,7 +117,7 @@ impl Replica<'_> {
         self.learns(head.epoch)
     }
 
-    /// Checks a request to store a record, whichever `Road` it came by (P2, M1, G1, L4).
+    /// Checks a request to store a record, whichever `Road` it came by (P2, M1, G1).
     pub fn on_store(
         &mut self,
         head: Head,
@@ -142,9 +138,6 @@ impl Replica<'_> {
         if road == Road::Put && !self.clock.may_have_given(newest, VERSION_AHEAD_MS_MAX) {
             let ahead_ms = newest.begun_ms().saturating_sub(self.now_ms);
             return refuse(Refusal::ClockAhead { ms: ahead_ms }, Some(Side::Skewed { ahead_ms }));
-        }
-        if fence == Fence::Closed {
-            return refuse(Refusal::Fenced, None);
         }
         match held.filter(|held| held.has(cell)) {
             Some(held) => {

@@ -131,7 +131,7 @@ impl Lines {
                 let listening = async {
                     while let Some(&[_, disk, is_blocked, declines, low, high, is_read, ..]) = line.receive().await {
                         outbox.is_up.set(true);
-                        outbox.disk.set(Disk::of_byte(Some(disk)));
+                        outbox.disk.set(Disk::of_byte(disk));
                         outbox.is_blocked.set(is_blocked == 1);
                         outbox.declines.set(declines == 1);
                         outbox.is_read.set(is_read != 0);

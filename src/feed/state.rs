@@ -352,7 +352,7 @@ pub struct Status {
     /// Of all rows that are kept, without copies on replicas.
     pub bytes: u64,
     pub now_ms: WallMs,
-    /// The first host draws it at each start. It is 0 before release 0.1.15, which also lacks the next two fields.
+    /// The first host draws it at each start.
     pub run: u64,
     /// The last change that a mirror has replayed. A promoted one keeps it.
     pub anchor: Anchor,
@@ -389,11 +389,8 @@ impl Status {
     pub fn decode(bytes: &[u8]) -> Result<Status, Malformed> {
         let reader = &mut Reader::new(bytes);
         let (state, first, last, position) = (State::read(reader)?, Id::read(reader)?, Id::read(reader)?, Id::read(reader)?);
-        let old = Status { state, first, last, position, bytes: reader.varint()?, now_ms: reader.varint()?, ..Status::default() };
-        if reader.is_empty() {
-            return Ok(old);
-        }
-        Ok(Status { run: reader.varint()?, is_heir: reader.varint()? != 0, anchor: Anchor::read(reader)?, ..old })
+        let (bytes, now_ms, run, is_heir) = (reader.varint()?, reader.varint()?, reader.varint()?, reader.varint()? != 0);
+        Ok(Status { state, first, last, position, bytes, now_ms, run, is_heir, anchor: Anchor::read(reader)? })
     }
 }
 

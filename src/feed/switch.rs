@@ -37,7 +37,7 @@
 //!
 //! Repeat a request after `TRYAGAIN`, `CLUSTERDOWN` or `BUSY`, and `APPLY` from offset 0. After `FEEDPOSITION`, go on from the position in
 //! the status. After `NONAMESPACE name`, create that strict namespace. `FEEDHISTORY`, `NOTEMPTY`, `DIVERGED` and the other errors are
-//! final. All forms answer `NOFEED` while a node runs a release before 0.1.13. Anchors, notes, `INHERIT` and `HOLD` need 0.1.15.
+//! final.
 
 use crate::anchor::Anchor;
 use crate::id::Id;
@@ -185,7 +185,7 @@ fn first_anchor(own: &Status, other: &Status) -> Option<Anchor> {
     let since = Id::end_of(other.state.since);
     let is_inherited = other.anchor.is_known() && other.state.role != Role::Mirror && !other.state.is_copy();
     let has_none = own.anchor.id == since || !own.anchor.is_known() && own.position == since;
-    Some(if is_inherited { other.anchor } else { Anchor::at(since) }).filter(|anchor| own.run != 0 && has_none && *anchor != own.anchor)
+    Some(if is_inherited { other.anchor } else { Anchor::at(since) }).filter(|anchor| has_none && *anchor != own.anchor)
 }
 
 /// The next step of a follower. It never gives an order to the other cluster.
@@ -233,7 +233,7 @@ pub fn switch_step(own: &Status, other: &Status, is_close: bool) -> Step {
         Step::Replay { .. } if theirs.role == Role::Source && is_close => {
             Step::OrderOther(Order::Fence { history: theirs.history, successor })
         }
-        Step::Wait(Obstacle::Drained) if own.run != 0 && !own.is_heir => Step::OrderOwn(Order::Inherit { successor }),
+        Step::Wait(Obstacle::Drained) if !own.is_heir => Step::OrderOwn(Order::Inherit { successor }),
         Step::Wait(Obstacle::Drained) => Step::OrderOwn(Order::Promote { successor, is_forced: false }),
         Step::Wait(Obstacle::NoMirror) => match follow_step(other, own) {
             Step::OrderOwn(order) => Step::OrderOther(order),
@@ -269,7 +269,9 @@ mod tests {
             let base = Point { history: world.status[0].state.history, id: Id::end_of(world.clock) };
             world.obey(1, Order::Load { base, replaces: false });
             assert_eq!([0, 1].map(|own| world.follow(own)), [Step::Done, Step::Base(Need::Unfinished)]);
-            world.obey(1, Order::Loaded { successor: world.status[1].state.successor });
+            let successor = world.status[1].state.successor;
+            world.obey(1, Order::Anchor { successor, at: base.id, anchor: Anchor::at(base.id) });
+            world.obey(1, Order::Loaded { successor });
             world
         }
 
@@ -288,8 +290,12 @@ mod tests {
             self.clock += 1;
             let status = &mut self.status[at];
             let facts = Facts { random: self.clock, clock: self.clock, position: status.position, ..Facts::default() };
-            if let Ok(Some(state)) = status.state.after(order, facts) {
-                (status.state, status.position) = (state, state.base.id);
+            match (status.state.after(order, facts), order) {
+                (Ok(_), Order::Anchor { anchor, .. }) => status.anchor = anchor,
+                (Ok(_), Order::Inherit { .. }) => status.is_heir = true,
+                (Ok(Some(state)), Order::Follow { .. }) => *status = Status { state, position: state.base.id, ..Status::default() },
+                (Ok(Some(state)), _) => (status.state, status.position) = (state, state.base.id),
+                _ => {}
             }
         }
 

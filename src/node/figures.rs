@@ -15,7 +15,7 @@ mod upkeep;
 use cards::cards;
 use cluster::NodeRow;
 pub(crate) use ports::Bound;
-use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, counter, gauge};
+use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, gauge};
 use ringkv_base::time::Mono;
 use ringkv_base::units::{bytes, whole};
 use ringkv_config::AdminLogin;

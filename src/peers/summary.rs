@@ -91,7 +91,7 @@ mod tests {
         put_status(&mut longer, &status, Some(&spread));
         assert!(longer.starts_with(&whole), "an older node ignores the routing table");
         assert_eq!(read_status(&longer), Ok((status.clone(), Some(spread))));
-        for end in bare.len() - 1..whole.len() {
+        for end in bare.len()..whole.len() {
             assert_eq!(read_status(&whole[..end]), Ok((status.clone(), None)));
         }
     }

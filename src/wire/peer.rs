@@ -92,7 +92,7 @@ pub struct Place<'a> {
     pub element: &'a [u8],
 }
 
-/// On which road a cell travels. All are stored if newer; fences (L4, G1) and limits tell them apart.
+/// On which road a cell travels. All are stored if newer; the fence (G1) and limits tell them apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Road {

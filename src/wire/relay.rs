@@ -145,10 +145,9 @@ pub enum Disk {
 }
 
 impl Disk {
-    /// Reads the byte that `as u8` gives. An older program sends none, and its disk counts as well.
-    pub fn of_byte(byte: Option<u8>) -> Disk {
-        let known = [Disk::Well, Disk::Doubtful, Disk::Full, Disk::Slow, Disk::Stuck];
-        byte.map_or(Disk::Well, |byte| known.get(usize::from(byte)).copied().unwrap_or(Disk::Doubtful))
+    /// Reads the byte that `as u8` gives.
+    pub fn of_byte(byte: u8) -> Disk {
+        [Disk::Well, Disk::Doubtful, Disk::Full, Disk::Slow, Disk::Stuck].get(usize::from(byte)).copied().unwrap_or(Disk::Doubtful)
     }
 
     /// Why the disk takes no writes now, as the end of a sentence about it.
@@ -195,7 +194,7 @@ impl Status {
         let mut reader = Reader::new(body);
         let (epoch, term, last) = (reader.varint()?, reader.varint()?, (reader.varint()?, reader.varint()?));
         let (settled_epoch, [serves, has_leader, is_in_doubt]) = (reader.varint()?, read_flags(&mut reader)?);
-        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch, is_in_doubt, disk: Disk::of_byte(reader.u8().ok()) })
+        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch, is_in_doubt, disk: Disk::of_byte(reader.u8()?) })
     }
 }
 
@@ -235,8 +234,7 @@ mod tests {
     #[test]
     fn messages_keep_their_bytes() {
         let status = Status { epoch: 1, term: 2, last: (3, 4), settled_epoch: 5, has_leader: true, ..Status::default() };
-        assert_eq!(Status::read(&[1, 2, 3, 4, 5, 6]), Ok(Status { is_in_doubt: true, ..status }));
-        assert_eq!(Status::read(&[1, 2, 3, 4, 5, 2]), Ok(status.clone()), "an older program says nothing of its disk");
+        assert_eq!(Status::read(&[1, 2, 3, 4, 5, 6, 0]), Ok(Status { is_in_doubt: true, ..status }));
         let full = Status { disk: Disk::Full, ..status };
         assert_eq!((body(|out| full.put(out)), Status::read(&[1, 2, 3, 4, 5, 2, 2])), (vec![1, 2, 3, 4, 5, 2, 2], Ok(full)));
         let purposes: [(Purpose, &[u8]); 5] = [

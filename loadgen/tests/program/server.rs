@@ -2,7 +2,9 @@
 
 use ringkv::base::limits::FRAME_BYTES_MAX;
 use ringkv::base::record::Version;
-use ringkv::wire::command::{Command, ErrorCode, ErrorReply, FEATURE_TTL_COVERS_ALL, HelloOk, LevelsAsked, Limits, List, Node, Reply, Value};
+use ringkv::wire::command::{
+    Command, ErrorCode, ErrorReply, FEATURE_TTL_COVERS_ALL, HelloOk, LevelsAsked, Limits, List, Node, Reply, Value,
+};
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{Form, decode_request, encode_reply};
 use std::collections::HashMap;

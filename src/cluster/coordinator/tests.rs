@@ -337,7 +337,6 @@ fn a_replica_judges_epoch_ownership_clock_and_fence_in_this_order() {
     ask("again", 1, 2, HLC, same, Fence::Open);
     ask("older, below the fence", 1, 2, HLC, newer, Fence::UnlessHeld);
     ask("unknown, below the fence", 1, 2, HLC, None, Fence::UnlessHeld);
-    ask("held, of a term that is over", 1, 2, HLC, newer, Fence::Closed);
     ask("an hour ahead", 1, 2, HLC + (3_600_000 << 16), None, Fence::Open);
     ask("no replica", 5, 2, HLC, None, Fence::Open);
     ask("not voting", 2, 2, HLC, None, Fence::Open);
@@ -348,7 +347,6 @@ new: Append None true
 again: AnswerWhenDurable { seq: 7, holds: Same } None false
 older, below the fence: AnswerWhenDurable { seq: 7, holds: Newer } None false
 unknown, below the fence: Refuse { why: Fenced } None false
-held, of a term that is over: Refuse { why: Fenced } None false
 an hour ahead: Refuse { why: ClockAhead { ms: 3600000 } } Some(Skewed { ahead_ms: 3600000 }) false
 no replica: Refuse { why: NotReplica } None false
 not voting: Refuse { why: NotVoting } None false

@@ -136,9 +136,8 @@ pub enum Admit {
     AckHeld,
 }
 
-/// The one function that every road asks (G1, G3, S7), after the leader's term was asked (L4). `session` is the one that the replica has
-/// fenced for; `held` the version of the same part at the place, `Version::ZERO` where it is absent: below the floor, absence is no reason
-/// to acknowledge.
+/// The one function that every road asks (G1, G3, S7). `session` is the one that the replica has fenced for; `held` the version of the
+/// same part at the place, `Version::ZERO` where it is absent: below the floor, absence is no reason to acknowledge.
 pub(crate) fn admits(
     version: Version,
     road: Road,

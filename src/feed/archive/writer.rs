@@ -3,7 +3,6 @@
 use super::{Header, SILENCE_MS};
 use crate::id::Id;
 use crate::state::{Point, Role, Status};
-use ringkv_base::time::hlc_ms;
 
 /// What an archiver knows of itself.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,10 +44,8 @@ impl Writer {
         if is_readable && is_same && first <= last.end.id && (state.until == 0 || last.end.id < Id::end_of(state.until)) {
             return if is_familiar || is_free { Step::Continue(last.end) } else { Step::AwaitFormer };
         }
-        // Nodes before 0.1.15 know no hand-over.
-        let is_named = status.is_heir || status.run == 0 && last.time_ms <= hlc_ms(state.since) + SILENCE_MS;
-        let (is_promoted, is_heir) = (state.parent.history != 0, is_child && is_named);
-        let has_written = is_same || last.cluster == self.cluster && (!is_promoted || is_child || is_named);
+        let (is_promoted, is_heir) = (state.parent.history != 0, is_child && status.is_heir);
+        let has_written = is_same || last.cluster == self.cluster && (!is_promoted || is_child || status.is_heir);
         let is_own = self.takes_over || last.cluster == 0 || has_written && is_familiar;
         // The log and the parent each have a stretch without changes at their end. They are equal if those overlap, behind one change.
         let changed = if anchor.is_known() { anchor.id } else { state.parent.id };
@@ -59,7 +56,7 @@ impl Writer {
         }
         match () {
             () if !is_readable || state.role != Role::Source => Step::AwaitSource,
-            () if is_own || is_heir && (is_free || status.is_heir && last.end.id >= changed) => Step::NewChain,
+            () if is_own || is_heir && (is_free || last.end.id >= changed) => Step::NewChain,
             () if is_heir || has_written && !is_free => Step::AwaitFormer,
             () if is_child || state.is_copy() && !has_written => Step::AwaitHandOver,
             () => Step::Refuse,

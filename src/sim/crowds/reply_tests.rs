@@ -4,7 +4,7 @@ use super::memory::Node;
 use crate::checks::final_look::converse;
 use crate::databases::{REDIS_PORT, Talk, lines};
 use crate::scenario::{Run, Setup};
-use ringkv_io::ledger::HeapLedger;
+use ringkv_io::memory::ledger::HeapLedger;
 use ringkv_io::{Io, SocketAddr};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn store(io: &Io, node: SocketAddr, command: &str) {
 
 /// Reads all replies side by side. Each must have the value.
 async fn receive_values(clients: &[Talk]) {
-    for reply in ringkv_io::signal::all(clients.iter().map(|client| client.receive(1)).collect()).await {
+    for reply in ringkv_io::executor::signal::all(clients.iter().map(|client| client.receive(1)).collect()).await {
         assert!((VALUE_BYTES..VALUE_BYTES + 40).contains(&reply.unwrap().concat().len()));
     }
 }

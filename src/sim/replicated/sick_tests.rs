@@ -240,18 +240,20 @@ fn a_leader_whose_log_closes_on_a_full_disk_starts_again() {
 #[test]
 #[ignore = "full tier"]
 fn followers_whose_logs_wait_for_a_flush_need_no_entry_twice() {
-  for us in [2_000, 5_000, 10_000, 20_000] { for seed in 1..3 {
-    let (mut run, leader) = led_with(seed);
-    (1..=3).filter(|node| *node != leader).for_each(|node| run.world.faults(machine(&run, node), |faults| faults.name_us = us));
-    let mut waits = Vec::new();
-    for key in 0..30 {
-        let (began, write) = (run.world.now(), set_large(&run, key));
-        run.world.run_until(Duration::from_secs(10), || write.is_done());
-        assert_eq!(write.take_result(), Some(Some(b"+OK\r\n".to_vec())));
-        waits.push(run.world.now().since(began).as_millis());
+    for us in [2_000, 5_000, 10_000, 20_000] {
+        for seed in 1..3 {
+            let (mut run, leader) = led_with(seed);
+            (1..=3).filter(|node| *node != leader).for_each(|node| run.world.faults(machine(&run, node), |faults| faults.name_us = us));
+            let mut waits = Vec::new();
+            for key in 0..30 {
+                let (began, write) = (run.world.now(), set_large(&run, key));
+                run.world.run_until(Duration::from_secs(10), || write.is_done());
+                assert_eq!(write.take_result(), Some(Some(b"+OK\r\n".to_vec())));
+                waits.push(run.world.now().since(began).as_millis());
+            }
+            eprintln!("DBG {us} {seed} {} {waits:?}", waits.iter().sum::<u128>());
+            run.pass(0).unwrap();
+            run.world.end();
+        }
     }
-    eprintln!("DBG {us} {seed} {} {waits:?}", waits.iter().sum::<u128>());
-    run.pass(0).unwrap();
-    run.world.end();
-  }}
 }
