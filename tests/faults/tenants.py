@@ -123,11 +123,11 @@ def debts() -> None:
             assert not select.select([links[1].socket], [], [], 0.5)[0] and not waiting.done(), "a user in debt waits on all ports"
             admin.call("acl setuser debtor maxbytes:none")
             assert links[1].read().text == b"PONG" and waiting.result()
-    piped = redis_as(node, "debtor")
-    admin.call("acl setuser debtor maxbytes:1000")
+    add_user(node, "piper", "~* +@all")
+    piped = redis_as(node, "piper")
+    admin.call("acl setuser piper maxbytes:1000")
     piped.socket.sendall(b"get large\r\n" * 40)
     assert len(piped.read().text) == 1_000_000 and not select.select([piped.socket], [], [], 0.5)[0], "a pipeline pays for each answer"
-    piped.socket.close()
     admin.call("acl setuser debtor maxbytes:2000")
     assert redis_as(node, "debtor").call(["set", "upload", "x" * 2_000_000]) == b"OK", "a large request runs before it is paid"
     try:
