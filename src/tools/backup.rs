@@ -37,13 +37,15 @@ mod resume;
 mod rules;
 pub(crate) mod server;
 
-pub use base::{Base, Contents, define_namespace, empty, load_base, load_catalog, quorum_keys, quorum_namespaces, save_catalog};
+pub use base::{
+    Base, Contents, define_namespace, define_strict, empty, load_base, load_catalog, quorum_keys, quorum_namespaces, save_catalog,
+};
 use calls::Home;
 pub(crate) use calls::{free_databases, is_transient};
 pub(crate) use catalog::make_way;
 pub use cells::each_cell;
 pub(crate) use cells::{CellLoader, check_unlinked};
-pub use check::{check, quorum_namespaces_of};
+pub use check::{check, namespaces_of};
 pub use compare::{Image, compare};
 pub use cut::Origin;
 pub use emptying::empty_namespace;

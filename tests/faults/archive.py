@@ -180,14 +180,21 @@ def deadlines() -> None:
 
 
 def young_namespace() -> None:
-    """A namespace comes back with the options of the moment, although the archiver has just learnt of them."""
+    """A namespace comes back with its options, although the archiver learnt of it after the moment. A change needs one more segment."""
     archive, node = Archive(), start_source()
     archive.archiver(node).await_line("saved a base")
-    for words in ("create young --strict --ttl 1h --max-size 1MiB", "alter young --ttl 2h --max-size 2MiB"):
-        node.tool("ns", *words.split())
-        node.tool("put", "key", "value", "--namespace", "young")
+
+    def check() -> None:
         restore(archive, target := start(), "--at", archive.await_now(node))
-        assert target.tool("ns", "list") == node.tool("ns", "list")
+        assert (found := target.tool("ns", "list")) == (wanted := node.tool("ns", "list")), found + wanted
+
+    node.tool("ns", *"create young --strict --ttl 1h --max-size 1MiB".split())
+    node.tool("put", "key", "value", "--namespace", "young")
+    check()
+    node.tool("ns", *"alter young --ttl 2h --max-size 2MiB".split())
+    for _ in range(2):
+        archive.await_now(node)
+    check()
 
 
 def gap() -> None:

@@ -55,7 +55,7 @@ pub(super) fn unlogged(archive: &Archive, base: &Manifest, numbers: &[u64]) -> R
     for number in numbers {
         match archive.segment_upto(*number)?.and_then(|segment| segment.unlogged) {
             Some(noted) => names.extend(noted.split_terminator(", ").map(str::to_owned)),
-            None => names.extend(backup::quorum_namespaces_of(&mut &archive.catalog(base)?[..])?),
+            None => names.extend(backup::namespaces_of(&mut &archive.catalog(base)?[..], false)?),
         }
     }
     Ok(Vec::from_iter(names).join(", "))

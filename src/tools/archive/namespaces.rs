@@ -87,7 +87,7 @@ impl Namespaces {
         warn: fn(&str),
     ) -> Result<(), String> {
         let (mut caller, mut loaders) = (Cluster::new(config).caller(), BTreeMap::new());
-        let existing = if self.courses.is_empty() { Vec::new() } else { backup::quorum_namespaces_of(&mut &*catalog)? };
+        let existing = if self.courses.is_empty() { Vec::new() } else { backup::namespaces_of(&mut &*catalog, false)? };
         let courses = Vec::from_iter(self.courses.iter().filter(|course| course.until_ms.is_some() || existing.contains(&course.name)));
         for Course { name, .. } in &courses {
             backup::define_namespace(config, name, catalog)?;

@@ -30,6 +30,9 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 const CANDIDATES_MAX: usize = 4;
 const REPLACE: &str = "restore into a new cluster, or add --replace to delete its databases, strict namespaces and functions";
 
+/// Takes a page of the log, and a catalog that was read after it. That catalog may be later than the goal.
+type Apply<'a> = &'a mut dyn FnMut(Page, &[u8]) -> Result<(), String>;
+
 struct Restore<'a> {
     archive: Archive,
     bases: Vec<Manifest>,
@@ -265,7 +268,7 @@ impl Restore<'_> {
         let is_begun = self.is_begun(state);
         if !is_begun && (self.flags.replace || self.plan.had_quorum_keys && !self.namespaces.courses.is_empty()) {
             check_base(&self.archive, base, self.warn).map_err(|why| self.without_base(base, why))?;
-            self.read_log(base, last, "checking", &mut |_| Ok(()))?;
+            self.read_log(base, last, "checking", &mut |_, _| Ok(()))?;
             self.namespaces.read_log(&self.archive, ("checking", self.warn), &mut |_, _| Ok(()))?;
             if state.role == Role::Source && self.flags.replace {
                 self.fence(link, state.history, base.alias().history)?;
@@ -334,24 +337,20 @@ impl Restore<'_> {
     }
 
     /// Gives `apply` all changes from the base to the goal, or to the first object that cannot be read.
-    fn read_log(
-        &self,
-        base: &Manifest,
-        last: u64,
-        verb: &str,
-        apply: &mut dyn FnMut(Page) -> Result<(), String>,
-    ) -> Result<Replayed, String> {
+    fn read_log(&self, base: &Manifest, last: u64, verb: &str, apply: Apply<'_>) -> Result<Replayed, String> {
         let (mut cursor, mut progress, mut changes) = (Cursor::new(base, self.plan.moment), Progress::new(self.warn), 0);
         let mut catalog = self.archive.catalog(base).map_err(|why| self.without_base(base, why))?;
         let (mut batch, mut batched, mut failure, goal) = (None::<Page>, 0, None, self.plan.moment);
-        let (mut is_past, mut read) = (false, base.segment);
+        let (mut is_past, mut read, mut later_catalog) = (false, base.segment, None);
         let (first_ms, last_ms) = (cursor.time_ms, goal.time_ms);
         for (number, segment) in self.archive.segments(base.segment.saturating_add(1)..=last)? {
             let advanced = segment.and_then(|Segment { header, catalog: changed, page, .. }| {
                 let page = cursor.advance(&header, page).map_err(|why| damaged(&segment_name(number), why))?;
                 (is_past, read) = (header.end.id > goal.limit || cursor.has_reached_goal() && header.written_ms > goal.time_ms, number);
-                if !changed.is_empty() && (base.begun_ms..=goal.time_ms).contains(&header.written_ms) {
-                    catalog = changed;
+                match header.written_ms {
+                    written_ms if changed.is_empty() || written_ms < base.begun_ms => {}
+                    written_ms if written_ms <= goal.time_ms => (catalog, later_catalog) = (changed, None),
+                    _ => later_catalog = Some(changed),
                 }
                 // The mirror knows only the history of its base.
                 Ok(page.map(|page| Page { history: base.alias().history, complete_ms: 0, ..page }))
@@ -366,7 +365,7 @@ impl Restore<'_> {
             let is_over = failure.is_some() || number == last || is_past;
             if let Some(page) = batch.take_if(|page| is_over || batched >= BATCH_SEGMENTS || page.rows.len() >= BATCH_BYTES) {
                 changes += page.changes().count() as u64;
-                apply(page)?;
+                apply(page, later_catalog.as_ref().unwrap_or(&catalog))?;
             }
             if is_over {
                 break;
@@ -391,11 +390,12 @@ impl Restore<'_> {
         }
         // The source has removed a quorum namespace before it made a strict one of that name.
         let may_delete: fn(&str) -> bool = if self.plan.had_quorum_keys || self.keeps_unlogged() { |_| false } else { |_| true };
-        let mut create = |client: &mut _, name: &str| {
-            backup::make_way(config, client, (name, "strict"), may_delete).map_err(Failure::Unavailable)?;
-            create_strict(client, name)
-        };
-        let replayed = self.read_log(base, last, "replaying", &mut |page| {
+        let replayed = self.read_log(base, last, "replaying", &mut |page, catalog| {
+            let mut create = |client: &mut _, name: &str| {
+                backup::make_way(config, client, (name, "strict"), may_delete).map_err(Failure::Unavailable)?;
+                backup::define_strict(config, name, catalog).map_err(Failure::Unavailable)?;
+                create_strict(client, name)
+            };
             if page.end > position {
                 position = link.apply(state.successor, &Page { after: page.after.max(position), ..page }, &mut create)?;
             }

@@ -153,11 +153,21 @@ pub fn load_catalog(config: &ClientConfig, extras: Extras, mut catalog: &[u8], m
 }
 
 /// Creates one quorum namespace of a catalog. It removes a namespace of this name that has another policy.
-pub fn define_namespace(config: &ClientConfig, name: &str, mut catalog: &[u8]) -> Result<(), String> {
-    let (selection, mut failure) = (Selection { namespace: Some(name.to_owned()), ..Selection::default() }, None);
-    let wanted = (Extras { users: false, settings: false }, &selection);
-    restore_as(Job::new(config, &wall_ms, &mut |why| failure = Some(why)), Mode::Definition, wanted, &mut catalog)?;
+pub fn define_namespace(config: &ClientConfig, name: &str, catalog: &[u8]) -> Result<(), String> {
+    let mut failure = None;
+    define(Job::new(config, &wall_ms, &mut |why| failure = Some(why)), Mode::Definition, name, catalog)?;
     failure.map_or(Ok(()), Err)
+}
+
+/// Creates one strict namespace with its options, if the catalog has it and the name is free.
+pub fn define_strict(config: &ClientConfig, name: &str, catalog: &[u8]) -> Result<(), String> {
+    let is_known = super::namespaces_of(&mut &*catalog, true)?.iter().any(|known| known == name);
+    if is_known { define(Job::new(config, &wall_ms, &mut drop), Mode::Catalog, name, catalog) } else { Ok(()) }
+}
+
+fn define(job: Job<'_>, mode: Mode<'_>, name: &str, mut catalog: &[u8]) -> Result<(), String> {
+    let selection = Selection { namespace: Some(name.to_owned()), ..Selection::default() };
+    restore_as(job, mode, (Extras { users: false, settings: false }, &selection), &mut catalog).map(drop)
 }
 
 pub fn quorum_namespaces(client: &mut Client) -> Result<Vec<String>, String> {

@@ -9,13 +9,13 @@ use ringkv_command::migrate::piece::Item;
 use ringkv_conflict::export::FIRST_PIECE;
 use std::io::Read;
 
-/// The names of the quorum namespaces in a backup.
-pub fn quorum_namespaces_of(from: &mut dyn Read) -> Result<Vec<String>, String> {
+/// The names of the strict namespaces in a file, or of the others.
+pub fn namespaces_of(from: &mut dyn Read, is_strict: bool) -> Result<Vec<String>, String> {
     let (mut file, mut names, mut strict) = (Opened::new(from)?, Vec::new(), None);
     loop {
         match file.read()? {
             Record::Policy { policy, .. } => strict = policy.is_strict().then_some(policy.namespace),
-            Record::Namespace { name, .. } if strict.as_ref() != Some(&name) => names.push(name),
+            Record::Namespace { name, .. } if (strict.as_ref() == Some(&name)) == is_strict => names.push(name),
             Record::End { .. } => return Ok(names),
             _ => {}
         }
