@@ -201,6 +201,10 @@ impl User {
         self.selectors.iter().any(|selector| selector.covers(Place::Everywhere, None, READ))
     }
 
+    pub fn may_monitor(&self) -> bool {
+        self.selectors.iter().any(|selector| selector.covers(Place::Everywhere, None, READ) && selector.allows_command("monitor"))
+    }
+
     /// An administrator can give himself any right.
     pub fn is_administrator(&self) -> bool {
         self.selectors.iter().any(|selector| selector.places.is_empty() && selector.allows_command("acl|setuser"))

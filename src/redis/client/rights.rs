@@ -59,7 +59,7 @@ pub(crate) fn may_stay_as(redis: &Redis, client: &Client, user: UserId) -> bool 
     let about = client.about.borrow();
     redis.common.grant(user).has(|user| {
         let allows = |(kind, name): &(Topic, Vec<u8>)| *kind == Topic::Prefix || has_channel(user, *kind, name);
-        about.port == Port::Sentinel || about.all_names().iter().all(allows) && (!about.is_monitor || user.reads_everything())
+        about.port == Port::Sentinel || about.all_names().iter().all(allows) && (!about.is_monitor || user.may_monitor())
     })
 }
 

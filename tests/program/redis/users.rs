@@ -69,6 +69,17 @@ fn a_monitor_cannot_log_in_as_a_user_who_may_not_see_all() {
 }
 
 #[test]
+fn a_monitor_ends_when_its_user_loses_the_command() {
+    let folder = Folder::new();
+    let node = start(&folder, &[]);
+    let mut admin = talk(&node, "acl setuser app on >word ~* +@all -> +OK");
+    let mut monitor = talk(&node, "auth app word -> +OK; monitor -> +OK");
+    admin.dialogue("acl setuser app -monitor -> +OK; set secret 1 -> +OK");
+    let heard = Vec::from_iter(std::iter::repeat_with(|| monitor.answer()).take(3).take_while(|line| !line.is_empty()));
+    assert!(heard.iter().all(|line| !line.contains("secret")), "{heard:?}");
+}
+
+#[test]
 fn a_tool_that_needs_all_keys_fails_for_a_user_who_sees_only_some() {
     let folder = Folder::new();
     let node = start(&folder, &[]);
