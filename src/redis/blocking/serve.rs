@@ -26,7 +26,7 @@ use ringkv_keyspace::execution::program::{Portion, Step, Work};
 use ringkv_keyspace::execution::run::{Attempt, Retry, RunError, is_nothing, storage_error};
 use ringkv_keyspace::execution::task::{Ended, Rules, Task};
 use ringkv_keyspace::execution::view::Guard;
-use ringkv_runtime::flow::account::{Lease, Stage};
+use ringkv_runtime::flow::account::{Holder, Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::Cell;
@@ -46,7 +46,7 @@ enum Obstacle {
     /// The next client's node has not answered this yet.
     Offered(Rc<Offer>),
     /// See `Round::wanted_bytes`.
-    NoRoom,
+    NoRoom(Rc<Holder>),
     /// See `MADE_BYTES_MAX`.
     LongTurn,
 }
@@ -102,9 +102,9 @@ impl Round {
     }
 
     /// Whether the next client may take something.
-    fn find_room(&mut self, redis: &Redis) -> bool {
+    fn find_room(&mut self, redis: &Redis, waiter: &Waiter) -> bool {
         if self.lease.is_none() && is_large(self.wanted_bytes) {
-            self.lease = redis.common.admit.account.try_reserve(reply_stage(redis), self.wanted_bytes);
+            self.lease = holder_for(redis, waiter).try_reserve(self.wanted_bytes);
             return self.lease.is_some();
         }
         true
@@ -230,7 +230,7 @@ impl Serving {
                 round.made_bytes = 0;
                 redis.common.io.yield_now().await;
             }
-            Obstacle::NoRoom => round.lease = Some(redis.common.admit.account.reserve(reply_stage(redis), round.wanted_bytes).await),
+            Obstacle::NoRoom(holder) => round.lease = Some(holder.reserve(round.wanted_bytes).await),
         }
         round.forget_old_answers(redis.common.io.now());
     }
@@ -314,14 +314,14 @@ fn serve_key(redis: &Rc<Redis>, database: &Rc<DatabasePart>, key: &[u8], attempt
             if round.made_bytes > MADE_BYTES_MAX {
                 return Err(Obstacle::LongTurn);
             }
-            let (now, has_room) = (redis.common.io.now(), !waiter.takes || round.find_room(redis));
+            let (now, has_room) = (redis.common.io.now(), !waiter.takes || round.find_room(redis, &waiter));
             if !has_room || waiter.remote_taker().is_some() && !round.has_accepted(&wish, turn, now) {
                 if !may_find(lines, database, (key, &wish), &waiter, attempt).map_err(|why| Obstacle::NotRun(waiter.clone(), why))? {
                     round.withdraw(&wish);
                     break;
                 }
                 if !has_room {
-                    return Err(Obstacle::NoRoom);
+                    return Err(Obstacle::NoRoom(holder_for(redis, &waiter)));
                 }
                 let offer = round.offer(lines, (key, &wish), turn, now);
                 if now < offer.lapses_at {
@@ -419,6 +419,13 @@ fn serve(
     }
     round.give(redis, database, waiter, changes, (receipt, out));
     Ok(true)
+}
+
+/// Who reserves a large pop. The client's own holder keeps an overdraft until the client has read the reply, so the next pop waits. A
+/// holder that has bytes already may not overdraw, and would hold up the line.
+fn holder_for(redis: &Redis, waiter: &Waiter) -> Rc<Holder> {
+    let (own, stage) = (&waiter.client.conn.replies, reply_stage(redis));
+    if own.stage == stage && own.held() == 0 { own.clone() } else { redis.common.admit.account.holder(stage) }
 }
 
 /// Whether the client's core can take a reply. That of a reader can be dropped there.
