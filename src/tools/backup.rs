@@ -82,6 +82,8 @@ pub struct Tally {
     pub users_not_asked: u64,
     /// Namespaces that stay without a limit of size, although the file has one.
     pub limits_not_asked: u64,
+    /// Keys of quorum namespaces that are not restored.
+    pub quorum_keys_missed: u64,
     /// A restore counts only those that it has changed.
     pub settings: u64,
     /// No cut could be taken, so the databases were scanned.
@@ -125,6 +127,11 @@ impl<'a> Job<'a> {
 
     fn fail(&mut self, what: &str, why: impl std::fmt::Display) {
         (self.miss)(format!("{what} is not restored: {why}"));
+    }
+
+    fn fail_quorum_key(&mut self, what: &str, why: impl std::fmt::Display) {
+        self.tally.quorum_keys_missed += 1;
+        self.fail(what, why);
     }
 }
 

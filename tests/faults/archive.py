@@ -197,6 +197,21 @@ def young_namespace() -> None:
     check()
 
 
+def full_tenant() -> None:
+    """Keys that a quorum namespace refuses are named, and do not keep the databases from their log."""
+    archive, node = Archive(), start_source()
+    node.tool("put", "key", "value")
+    archive.archiver(node).await_line("saved a base")
+    node.redis().call("set later 1")
+    moment, target = archive.await_now(node), start()
+    target.tool("put", "other", "x" * 2000)
+    target.tool("ns", "alter", "default", "--max-size", "1KiB")
+    wait_for("the namespace is full", lambda: "size limit" in attempt(built(), "put", "other", "x" * 2000, "--port", target.port).stderr)
+    said = restore(archive, target, "--at", moment, "--quorum", "restore", code=1)
+    assert "size limit reached" in said and "have refused 1 keys" in said, said
+    assert target.redis().call("incr later") == b"2"
+
+
 def gap() -> None:
     """The feed is trimmed while no archiver runs. The time in between is refused, and later moments have a new base."""
     archive, node, target = Archive(), start_source(), start()
@@ -258,7 +273,7 @@ def runbook() -> None:
         assert spare.redis().ask("keys *").leaves() == [key]
 
 
-CASES = {case.__name__: case for case in (folder, s3, released, damage, deadlines, young_namespace, gap, switch, runbook)}
+CASES = {case.__name__: case for case in (folder, s3, released, damage, deadlines, young_namespace, full_tenant, gap, switch, runbook)}
 
 
 def main(given: argparse.Namespace) -> None:

@@ -4,7 +4,7 @@
     alone     a lone node refuses writes past the limit on each road, and a tenant can free himself
     replicas  the same on four nodes with three copies, also under one hash tag and with a node down
     sampled   a namespace that is too large to read whole is measured within 10 %, however its keys lie
-    backups   a restore brings the limits at its end, and lifts none
+    backups   a restore brings the limits at its end, and keeps those that are there
     upgrade   no limit can be set while a node runs the program --old
 
 How far a flood gets past a limit depends on the machine, so that is printed and not judged.

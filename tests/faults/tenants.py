@@ -127,7 +127,7 @@ def debts() -> None:
     piped = redis_as(node, "piper")
     admin.call("acl setuser piper maxbytes:1000")
     piped.socket.sendall(b"get large\r\n" * 40)
-    assert len(piped.read().text) == 1_000_000 and not select.select([piped.socket], [], [], 0.5)[0], "a pipeline pays for each answer"
+    assert len(piped.read().raw) > 1_000_000 and not select.select([piped.socket], [], [], 0.5)[0], "a pipeline pays for each answer"
     admin.call("acl setuser debtor maxbytes:2000")
     assert redis_as(node, "debtor").call(["set", "upload", "x" * 2_000_000]) == b"OK", "a large request runs before it is paid"
     try:

@@ -12,8 +12,8 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from tests.harness.nodes import HTTP, Node, Site, cluster, leader_of, member
-from tests.harness.processes import CPUS, Process, built, defer, new_path, options, output, run_test, scope, wait_for, workers
+from tests.harness.nodes import HTTP, Node, Site, await_whole, cluster, leader_of, member
+from tests.harness.processes import CPUS, Process, attempt, built, defer, new_path, options, output, run_test, scope, wait_for, workers
 from tests.harness.resp import Connection
 from tests.ringkv_client import Client, Error
 
@@ -83,6 +83,21 @@ def dead_node() -> None:
     lost.restart()
     for node in others:
         node.await_line(f"(?s){name} is down.*{name} is up again")
+
+
+def restore_without_a_node() -> None:
+    """A database cannot be spread while a node is down. The restore says so, and brings the keys."""
+    source, file = lone(), new_path("backup")
+    source.tool("database", "spread", 0)
+    source.redis().call("set key value")
+    source.tool("backup", file)
+    first, _, lost = nodes = cluster(3, *SMALL)
+    await_whole(nodes)
+    lost.kill()
+    first.await_line("node 3 at .* is down")
+    said = attempt(built(), "restore", file, "--host", first.host, "--port", first.port)
+    assert said.returncode == 1 and "needs an answer from every node" in said.stderr, said
+    assert first.redis().call("get key") == b"value"
 
 
 def hears_all(node: Node) -> bool:
@@ -290,7 +305,7 @@ def many_namespaces() -> None:
     assert (found["late"], found["(other)"], removed in found) == ((1, 0), (5, 0), False)
 
 
-PARTS: list[Callable[[], None]] = [private_files, dead_node, stopped_core, other_ca, node_of_other_ca]
+PARTS: list[Callable[[], None]] = [private_files, dead_node, restore_without_a_node, stopped_core, other_ca, node_of_other_ca]
 PARTS += [asked_waits, asked_waits_in_cluster, long_polls, namespaces, many_namespaces]
 
 

@@ -61,7 +61,8 @@ scripts! {
     feed_consumer: "python3 -m tests.faults.feed_consumer", [];
     stored_by_earlier_releases: "python3 -m tests.faults.stored node cluster regions backup archive", [];
     stored_cluster_loses_a_node: "python3 -m tests.faults.stored replaced removed", [];
-    archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines young_namespace gap switch runbook", [];
+    archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines gap switch runbook", [];
+    archived_namespaces: "python3 -m tests.faults.archive young_namespace full_tenant", [];
     archive_in_s3: "python3 -m tests.faults.archive s3", ["weed"];
     archives_on_bad_days: "python3 -m tests.faults.bad_days set_back rehearsals switches goals differences", [];
     base_through_failures: "python3 -m tests.faults.bad_days store", ["weed"];

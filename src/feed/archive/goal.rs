@@ -150,6 +150,8 @@ pub struct Plan {
     pub was_off: bool,
     pub was_source: bool,
     pub had_quorum_keys: bool,
+    /// Keys of the loaded base that their quorum namespaces have refused. Plans of 0.1.15 lack this field.
+    pub missed_keys: u64,
 }
 
 /// Whether a restore has begun, and keeps the cluster from taking writes.
@@ -172,11 +174,12 @@ impl Request {
 
 impl Plan {
     pub fn encode(&self) -> Vec<u8> {
-        let (Plan { words, moment, was_off, was_source, had_quorum_keys }, mut out) = (*self, Vec::new());
+        let (Plan { words, moment, was_off, was_source, had_quorum_keys, missed_keys }, mut out) = (*self, Vec::new());
         for number in [words, moment.chain, moment.time_ms, was_off.into(), was_source.into(), had_quorum_keys.into()] {
             put_varint(&mut out, number);
         }
         moment.limit.put(&mut out);
+        put_varint(&mut out, missed_keys);
         out
     }
 
@@ -184,7 +187,9 @@ impl Plan {
         let reader = &mut Reader::new(bytes);
         let [words, chain, time_ms, flags @ ..] = read_numbers::<6>(reader)?;
         let [was_off, was_source, had_quorum_keys] = flags.map(|flag| flag != 0);
-        Ok(Plan { words, moment: Moment { chain, limit: Id::read(reader)?, time_ms }, was_off, was_source, had_quorum_keys })
+        let moment = Moment { chain, limit: Id::read(reader)?, time_ms };
+        let missed_keys = if reader.is_empty() { 0 } else { reader.varint()? };
+        Ok(Plan { words, moment, was_off, was_source, had_quorum_keys, missed_keys })
     }
 }
 

@@ -7,7 +7,7 @@ use super::inspect::{check_base, ranges, unlogged};
 use super::namespaces::{Namespaces, refusal};
 use super::progress::Progress;
 use super::storage::{Archive, Unreadable, base_name, damaged, segment_name};
-use crate::backup::{self, Contents, Extras, with_all_nodes};
+use crate::backup::{self, Contents, Extras, Tally, with_all_nodes};
 use crate::feed::link::{Failure, Link, create_strict};
 use ringkv_base::checksum::hash64;
 use ringkv_client::ClientConfig;
@@ -71,7 +71,8 @@ pub fn restore(place: &Path, flags: &Recovery, extras: Extras, config: &ClientCo
             link.set_note(Note::Restore, b"")?;
         }
         let successor = begun?;
-        restore.load(config, base).map_err(unfinished)?;
+        restore.plan.missed_keys = restore.load(config, base).map_err(unfinished)?;
+        link.set_note(Note::Restore, &restore.plan.encode()).map_err(unfinished)?;
         link.order(Order::Loaded { successor }).map_err(unfinished)?;
     }
     let replayed = restore.replay(link, config, base, last).map_err(unfinished)?;
@@ -321,7 +322,8 @@ impl Restore<'_> {
         matches!(self.flags.quorum.as_deref(), Some("keep" | "logged"))
     }
 
-    fn load(&self, config: &ClientConfig, base: &Manifest) -> Result<(), String> {
+    /// Returns how many keys quorum namespaces have refused. The log does not build on those.
+    fn load(&self, config: &ClientConfig, base: &Manifest) -> Result<u64, String> {
         backup::empty(config)?;
         let (extras, logged) = (Extras { users: false, settings: false }, &self.namespaces.names());
         let (contents, mut missed) = (Contents { extras, quorum_keys: !self.keeps_unlogged(), logged }, 0);
@@ -331,9 +333,12 @@ impl Restore<'_> {
                 (self.warn)(&why);
             })
         });
-        let keys = loaded.map_err(|why| self.without_base(base, why))??.keys;
+        let Tally { keys, quorum_keys_missed, .. } = loaded.map_err(|why| self.without_base(base, why))??;
         (self.warn)(&format!("loaded {keys} keys from the base of {}", show(base.time_ms)));
-        if missed == 0 { Ok(()) } else { Err(format!("the {missed} things named above are not restored, so the log cannot be replayed")) }
+        if missed > quorum_keys_missed {
+            return Err(format!("the {missed} things named above are not restored, so the log cannot be replayed"));
+        }
+        Ok(missed)
     }
 
     /// Gives `apply` all changes from the base to the goal, or to the first object that cannot be read.
@@ -418,6 +423,10 @@ impl Restore<'_> {
         let (warn, mut missed) = (self.warn, base.left_out);
         if missed > 0 {
             warn(&format!("the base lacks {missed} things, which its archiver has named"));
+        }
+        if self.plan.missed_keys > 0 {
+            missed += self.plan.missed_keys;
+            warn(&format!("quorum namespaces have refused {} keys of the base", self.plan.missed_keys));
         }
         let tally = backup::load_catalog(config, extras, &replayed.catalog, &mut |why| {
             missed += 1;

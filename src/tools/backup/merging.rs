@@ -71,7 +71,7 @@ impl Importer {
                         job.tally.keys += 1;
                         continue;
                     }
-                    Err(error) => job.fail(&self.home.name(row.key), say(error)),
+                    Err(error) => job.fail_quorum_key(&self.home.name(row.key), say(error)),
                 }
                 self.skipped.insert(row.key.to_vec());
             }
@@ -80,7 +80,7 @@ impl Importer {
             if !self.skipped.contains(row.key)
                 && let Err(error) = ask(&mut self.client, &self.home, &[b"import", row.key, row.value])?
             {
-                job.fail(&format!("a part of {}", self.home.name(row.key)), say(error));
+                job.fail_quorum_key(&format!("a part of {}", self.home.name(row.key)), say(error));
                 job.tally.keys = job.tally.keys.saturating_sub(1);
                 self.skipped.insert(row.key.to_vec());
             }

@@ -93,7 +93,7 @@ pub(super) fn restore(job: &mut Job<'_>, client: &mut Client, home: &Home, rows:
         for (row, outcome) in live.iter().zip(run(client, &puts.collect::<Vec<_>>(), data)?) {
             match outcome {
                 Ok(_) => job.tally.keys += 1,
-                Err(error) => job.fail(&home.name(row.key), say(error)),
+                Err(error) => job.fail_quorum_key(&home.name(row.key), say(error)),
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Spreads a database by the rules of its backup, over the partitions that the cluster has now.
 
-use super::calls::{Home, ask};
-use super::{Job, say};
-use ringkv_client::{Client, Data};
+use super::calls::{Home, ask, is_transient, says};
+use super::{Job, connect, say};
+use ringkv_client::{Client, ClientConfig, Data};
 use ringkv_spread::map::{KeyMap, Kind, QUEUE_PREFIXES, Rule};
 use std::time::Duration;
 
@@ -25,13 +25,14 @@ pub(super) fn restore(job: &mut Job<'_>, client: &mut Client, number: u8, rules:
     let is_new = map.is_some_and(|map| map.is_plain()) && ask(client, &home, &[b"randomkey"])? == Ok(Data::Null);
     if !is_new && !is_asked {
         job.tally.rules_not_asked |= 1 << number;
-    } else if let Err(why) = apply(client, number, rules) {
+    } else if let Err(why) = apply(job.config, number, rules) {
         job.fail(&format!("the spreading of {home}"), why);
     }
     Ok(())
 }
 
-fn apply(client: &mut Client, number: u8, rules: &[Rule]) -> Result<(), String> {
+fn apply(config: &ClientConfig, number: u8, rules: &[Rule]) -> Result<(), String> {
+    let client = &mut connect(&ClientConfig { retries: 0, ..config.clone() }, "default")?;
     // A spread brings the rules of queues in the same move. A rule that gathers counts only beside another one.
     let has_queues = QUEUE_PREFIXES.iter().all(|queue| rules.iter().any(|rule| rule.prefix == *queue));
     for (kind, word) in [(Kind::Spread, "spread"), (Kind::Together, "together"), (Kind::Home, "gather")] {
@@ -40,11 +41,19 @@ fn apply(client: &mut Client, number: u8, rules: &[Rule]) -> Result<(), String> 
                 let index = number.to_string();
                 let mut words = vec![b"database", word.as_bytes(), index.as_bytes(), &rule.prefix];
                 words.extend((kind == Kind::Spread && !has_queues).then_some(&b"only"[..]));
-                ask(client, &Home::Database(number), &words)?.map_err(say)?;
+                give_rule(client, &Home::Database(number), &words)?;
             }
         }
     }
     map_at_rest(client, number).map(drop)
+}
+
+/// The cluster waits a while for a node that is down before it refuses a rule. That refusal is final here, so that the keys follow.
+fn give_rule(client: &mut Client, home: &Home, words: &[&[u8]]) -> Result<(), String> {
+    match client.command(home.call(words)) {
+        Err(error) if is_transient(&error) && !says(&error, "from every node") => ask(client, home, words)?.map(drop).map_err(say),
+        given => given.map(drop).map_err(say),
+    }
 }
 
 fn map_at_rest(client: &mut Client, number: u8) -> Result<KeyMap, String> {
