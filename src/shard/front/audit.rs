@@ -102,6 +102,7 @@ fn change_of_catalog(words: &[&[u8]]) -> Option<String> {
     };
     match CatalogRow::of(words)?.operation {
         Catalog::Create => named("create", &["policy", "database", "ttl_ms", "durability", "compression", "levels", "replicas"]),
+        Catalog::Database if words[2].is_empty() => Some(format!("namespace alter {} database=none", shown(words[1]))),
         Catalog::Database => named("alter", &["database"]),
         Catalog::MaxSize => named("alter", &["max_size"]),
         Catalog::Remove => named("remove", &[]),

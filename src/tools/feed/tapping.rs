@@ -92,7 +92,7 @@ impl Tapping {
     pub(crate) fn obstacle(&mut self) -> String {
         match (self.tap.source.scans(), self.tap.source.trouble.take()) {
             (0, Some(why)) => why,
-            (0, None) => "its writes come faster than they are read".to_owned(),
+            (0, None) => "a replica has not answered yet, or the writes come faster than they are read".to_owned(),
             _ => "replicas scan their tables".to_owned(),
         }
     }
