@@ -510,7 +510,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("memcached-update", -3, "write noscript fast", (1, -2, 1), "string",
         "RW access update 1 -2 1", ("string", "7.4.0"), Run(memcached::update)),
     row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),
-    row("mend-key", 2, "write", (1, 1, 1), "keyspace dangerous", "RW update 1 0 1", ("generic", "7.4.0"), Run(mend_key)).recorded_as(Form::Custom),
+    row("mend-key", 2, "write", (1, 1, 1), "keyspace dangerous", "RW update 1 0 1", ("generic", "7.4.0"), Run(mend_key))
+        .recorded_as(Form::Custom),
     row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)).with(Flag::Streams),
     row("migrate", -6, "write movablekeys", (3, 3, 1), "keyspace dangerous",
         "RW access delete 3 0 1;RW access delete incomplete KEYS@-2 -1 1", ("generic", "2.6.0"), Own(Server::Migrate)),

@@ -141,16 +141,18 @@ fn change_sets(run: &mut Run, node: usize, command: &'static str) {
 #[ignore = "full tier"]
 fn a_replica_that_has_not_heard_of_the_link_tidies_nothing() {
     for is_linked in [false, true] {
-        let mut run = cluster(3, 0, |run| run.pace.lag_ms = 100);
+        let mut run = cluster(3, 0, |run| run.pace.lag_ms = 500);
         create(&mut run, "crdt", 2);
         change_sets(&mut run, 0, "sadd");
         run.world.run_for(COMPARED);
+        change_sets(&mut run, 1, "srem");
+        run.world.run_for(STEP);
         run.world.faults(run.nodes[2].machine, |faults| faults.disk_hangs = true);
+        assert_eq!(run.figure(2, "conflict_tidied_total"), 0);
         if is_linked {
             link(&mut run, "crdt");
         }
-        change_sets(&mut run, 1, "srem");
-        run.world.run_for(Duration::from_secs(1));
+        run.world.run_for(Duration::from_secs(3));
         assert!(!knows_link(&mut run, 2, "crdt"));
         assert_eq!(run.figure(2, "conflict_tidied_total") == 0, is_linked);
     }
@@ -175,7 +177,6 @@ fn a_deadline_that_is_renewed_too_late_has_the_same_effect_after_a_crash() {
     run.kill(0);
     run.start(0);
     assert!(run.await_ready());
-    eprintln!("DBG {before:?}");
     assert_eq!(get(&mut run), before);
 }
 

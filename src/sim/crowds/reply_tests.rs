@@ -61,7 +61,6 @@ fn large_pops_at_many_keys_wait_while_unread_replies_fill_the_account() {
     });
     served.unwrap();
     let peak = node.total("account_peak_bytes");
-    eprintln!("DBG {peak}");
     assert!((ACCOUNT_BYTES / 4..ACCOUNT_BYTES + 4 * VALUE_BYTES).contains(&peak), "the account held {peak} bytes");
 }
 
@@ -93,6 +92,5 @@ fn commands_that_wait_for_the_pieces_of_a_long_string_hold_no_reply_buffer() {
     });
     served.unwrap();
     let (allocated, admitted) = (heap.of(run.node.0).peak_bytes, node.total("account_peak_bytes"));
-    eprintln!("DBG {allocated} {admitted}");
     assert!((1..CLIENTS * VALUE_BYTES / 2).contains(&allocated), "the heap grew by {allocated} bytes, and the account held {admitted}");
 }

@@ -221,12 +221,14 @@ fn set_large(run: &Run, key: u64) -> Task<Option<Vec<u8>>> {
     ask_once(&run.sites[0].1, format!("eval return(redis.call('set',KEYS[1],string.rep('v',300000))) 1 k{key}\r\n"))
 }
 
-/// A new log has no spare segment. So it accepts the write before it finds that the disk is full, and can never store it.
+/// A young log has no spare segment. So it accepts writes before it finds that the disk is full, and can never store them.
 #[test]
 fn a_leader_whose_log_closes_on_a_full_disk_starts_again() {
     let (mut run, leader) = led_with(1);
+    let first = set_large(&run, 0);
+    run.world.run_until(Duration::from_secs(10), || first.is_done());
     fill(&run, leader);
-    let _stuck = set_large(&run, 0);
+    let _stuck = Vec::from_iter((0..8).map(|key| set_large(&run, key)));
     run.wait("the full leader stays", |run| run.sites[0].1.leader().is_some_and(|next| next.node != leader)).unwrap();
     run.pass(2_000).unwrap();
     run.world.set_capacity(machine(&run, leader), u64::MAX);
@@ -236,24 +238,18 @@ fn a_leader_whose_log_closes_on_a_full_disk_starts_again() {
     run.world.end();
 }
 
-/// The followers make files slowly, so their flushes fall behind and their logs fill up. A heartbeat would take up to 400 ms.
+/// The followers make files slowly, so their flushes fall behind and their logs fill up. An entry that they drop would come again only
+/// with a heartbeat, after up to 400 ms.
 #[test]
 #[ignore = "full tier"]
 fn followers_whose_logs_wait_for_a_flush_need_no_entry_twice() {
-    for us in [2_000, 5_000, 10_000, 20_000] {
-        for seed in 1..3 {
-            let (mut run, leader) = led_with(seed);
-            (1..=3).filter(|node| *node != leader).for_each(|node| run.world.faults(machine(&run, node), |faults| faults.name_us = us));
-            let mut waits = Vec::new();
-            for key in 0..30 {
-                let (began, write) = (run.world.now(), set_large(&run, key));
-                run.world.run_until(Duration::from_secs(10), || write.is_done());
-                assert_eq!(write.take_result(), Some(Some(b"+OK\r\n".to_vec())));
-                waits.push(run.world.now().since(began).as_millis());
-            }
-            eprintln!("DBG {us} {seed} {} {waits:?}", waits.iter().sum::<u128>());
-            run.pass(0).unwrap();
-            run.world.end();
-        }
+    let (mut run, leader) = led_with(1);
+    (1..=3).filter(|node| *node != leader).for_each(|node| run.world.faults(machine(&run, node), |faults| faults.name_us = 2_000));
+    for key in 0..30 {
+        let write = set_large(&run, key);
+        run.world.run_until(Duration::from_millis(200), || write.is_done());
+        assert_eq!(write.take_result(), Some(Some(b"+OK\r\n".to_vec())), "write {key}");
     }
+    run.pass(0).unwrap();
+    run.world.end();
 }
