@@ -87,7 +87,7 @@ def dead_node() -> None:
 
 def restore_without_a_node() -> None:
     """A database cannot be spread while a node is down. The restore says so, and brings the keys."""
-    source, file = lone(), new_path("backup")
+    source, file = cluster(2, *SMALL)[0], new_path("backup")
     source.tool("database", "spread", 0)
     source.redis().call("set key value")
     source.tool("backup", file)

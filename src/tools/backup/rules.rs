@@ -1,8 +1,8 @@
 //! Spreads a database by the rules of its backup, over the partitions that the cluster has now.
 
-use super::calls::{Home, ask, is_transient, says};
-use super::{Job, connect, say};
-use ringkv_client::{Client, ClientConfig, Data};
+use super::calls::{Home, ask, data, is_transient, says};
+use super::{Job, say};
+use ringkv_client::{Client, Data};
 use ringkv_spread::map::{KeyMap, Kind, QUEUE_PREFIXES, Rule};
 use std::time::Duration;
 
@@ -25,14 +25,13 @@ pub(super) fn restore(job: &mut Job<'_>, client: &mut Client, number: u8, rules:
     let is_new = map.is_some_and(|map| map.is_plain()) && ask(client, &home, &[b"randomkey"])? == Ok(Data::Null);
     if !is_new && !is_asked {
         job.tally.rules_not_asked |= 1 << number;
-    } else if let Err(why) = apply(job.config, number, rules) {
+    } else if let Err(why) = apply(client, number, rules) {
         job.fail(&format!("the spreading of {home}"), why);
     }
     Ok(())
 }
 
-fn apply(config: &ClientConfig, number: u8, rules: &[Rule]) -> Result<(), String> {
-    let client = &mut connect(&ClientConfig { retries: 0, ..config.clone() }, "default")?;
+fn apply(client: &mut Client, number: u8, rules: &[Rule]) -> Result<(), String> {
     // A spread brings the rules of queues in the same move. A rule that gathers counts only beside another one.
     let has_queues = QUEUE_PREFIXES.iter().all(|queue| rules.iter().any(|rule| rule.prefix == *queue));
     for (kind, word) in [(Kind::Spread, "spread"), (Kind::Together, "together"), (Kind::Home, "gather")] {
@@ -50,7 +49,7 @@ fn apply(config: &ClientConfig, number: u8, rules: &[Rule]) -> Result<(), String
 
 /// The cluster waits a while for a node that is down before it refuses a rule. That refusal is final here, so that the keys follow.
 fn give_rule(client: &mut Client, home: &Home, words: &[&[u8]]) -> Result<(), String> {
-    match client.command(home.call(words)) {
+    match client.command(home.call(words)).and_then(data) {
         Err(error) if is_transient(&error) && !says(&error, "from every node") => ask(client, home, words)?.map(drop).map_err(say),
         given => given.map(drop).map_err(say),
     }
