@@ -146,15 +146,19 @@ fn a_disk_that_hangs_and_a_thread_that_stands_still_make_a_node_unhealthy() {
 #[test]
 fn silent_nodes_stay_in_the_map_of_slots() {
     let mut cluster = Cluster::with_strict_namespace();
-    cluster.set_cut(2, &[1, 3], true);
-    cluster.stay_healthy(3, &[1, 3]);
-    let mut flags = |id| {
+    let flags = |cluster: &mut Cluster, id| {
         let nodes = cluster.ask((id, SLOTS), "cluster nodes");
         let fields = nodes.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(|fields| fields.len() > 7);
         fields.map(|it| format!("{} {} {}", it[2], it[7], if it.len() > 8 { "slots" } else { "none" })).collect::<Vec<_>>()
     };
-    assert_eq!(flags(1), ["myself,master connected slots", "master,fail disconnected none", "master connected slots"]);
-    assert_eq!(flags(2), ["master,fail? disconnected slots", "myself,master connected none", "master,fail? disconnected slots"]);
+    for id in 1..=3 {
+        assert_eq!(flags(&mut cluster, id).iter().filter(|line| line.ends_with("master connected slots")).count(), 3);
+    }
+    cluster.set_cut(2, &[1, 3], true);
+    cluster.stay_healthy(3, &[1, 3]);
+    assert_eq!(flags(&mut cluster, 1), ["myself,master connected slots", "master,fail disconnected none", "master connected slots"]);
+    let silent = "master,fail? disconnected slots";
+    assert_eq!(flags(&mut cluster, 2), [silent, "myself,master connected none", silent]);
     let mut info = |id| cluster.ask((id, SLOTS), "cluster info").replace("cluster_", "").replace("\r\n", " ");
     assert!(info(1).contains("state:ok slots_assigned:16384 slots_ok:16384 slots_pfail:0 slots_fail:0 known_nodes:3 size:2 "));
     assert!(info(2).contains("state:fail slots_assigned:16384 slots_ok:0 slots_pfail:16384 slots_fail:0 known_nodes:3 size:2 "));

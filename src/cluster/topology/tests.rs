@@ -432,7 +432,7 @@ fn what_a_checksum_cannot_tell_is_refused_too() {
 #[test]
 fn the_bytes_are_frozen() {
     let mut bytes = Vec::new();
-    encode(&apply(&founded(3), Change::Join(spec(4))).unwrap(), &mut bytes);
+    encode(&Topology { version: 1, ..apply(&founded(3), Change::Join(spec(4))).unwrap() }, &mut bytes);
     assert_eq!(bytes[..22], *b"RKTP\x01\0\xEE\xFF\xC0\0\0\0\0\0\x02\0\0\0\0\0\0\0");
     assert_eq!((bytes.len(), checksum(&bytes)), (3043, 678658395650156145));
 }

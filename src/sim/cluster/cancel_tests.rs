@@ -19,6 +19,7 @@ pub(super) fn ask_first_node(run: &Run, line: &'static str) -> String {
 fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
     let mut run = Run::without_faults(1, None, 3, 1);
     run.found_with(2, VNODES);
+    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
     run.boot_with_groups();
     assert_eq!(ask_first_node(&run, "incr count"), ":1");
     run.order_join(2);

@@ -91,8 +91,7 @@ fn assert_breaks_its_promise(bug: Planted) {
         let mut run = Run::without_faults(seed, planted, 6, 1);
         run.found_with(3, VNODES);
         Rc::get_mut(&mut run.shared).unwrap().keys = 3;
-        run.air = (bug == Planted::OlderFolderServes || bug != Planted::LostPromotesSpares && super::shows_at_the_end(bug))
-            .then(|| Air::draw(&run.world, &mut run.prng, false));
+        run.air = (bug == Planted::OlderFolderServes || super::shows_at_the_end(bug)).then(|| Air::draw(&run.world, &mut run.prng, false));
         run.carry_gossip();
         start(&mut run, &REPLICAS);
         steps(&mut run);
