@@ -2,6 +2,7 @@
 //! (`gossip_golden.txt`). `bench/src/bin/gossip.rs` runs the same for 1,000 nodes.
 
 use crate::gossip::{Network, Start, World};
+use ringkv_base::limits::TOO_OLD;
 use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::{Address, State, Versions};
 use ringkv_cluster::gossip::{Change, Timing};
@@ -182,7 +183,7 @@ fn a_stranger_is_refused_with_a_sentence_on_both_sides() {
     let vnodes = refused(|start| start.vnodes = 1024);
     assert!(vnodes.0.ends_with("its ring has 1024 vnodes, that of this node 4096") && vnodes.1.contains("this node's ring"), "{vnodes:?}");
     let protocol = refused(|start| start.protocol = Versions { min: 2, max: 3 });
-    assert!(protocol.0.ends_with("its protocol versions are 2 to 3, those of this node 1") && !protocol.1.is_empty(), "{protocol:?}");
+    assert!(protocol.0.ends_with(TOO_OLD) && protocol.1.ends_with(TOO_OLD), "{protocol:?}");
     let format = refused(|start| start.format = Versions { min: 4, max: 4 });
     assert!(format.0.ends_with("its format versions are 4, those of this node 1") && !format.1.is_empty(), "{format:?}");
     let taken = refused(|start| start.node = 2);

@@ -1,6 +1,7 @@
 //! A cluster for directed tests of strict namespaces: no fault happens unless the test causes it.
 
 use crate::checks::final_look::Quiet;
+use crate::cluster::air::Air;
 use crate::cluster::shape::Shape;
 use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, VNODES, address};
 use crate::conflicts::create_namespace;
@@ -93,6 +94,13 @@ impl Directed {
         cluster.await_that("each core leads a partition", |it| (0..founders).all(|node| it.leading(node) == u64::from(cores)));
         cluster.pass(2);
         cluster
+    }
+
+    /// Three nodes of one core that gossip, so that they can admit another one.
+    pub(super) fn joinable() -> Directed {
+        let mut run = Directed::plan(1, 3, 1);
+        run.air = Some(Air::draw(&run.world, &mut run.prng, false));
+        Directed::with_namespace(Directed::start(run))
     }
 
     /// Three nodes of one core, without the namespace. Nothing has been written.

@@ -30,7 +30,7 @@ enum Restart {
 
 /// A cluster with data, and the words that change it.
 fn plan(kind: Kind) -> (Directed, String) {
-    let mut cluster = Directed::new(if kind == Kind::Leave { 4 } else { 3 }, 1);
+    let mut cluster = if kind == Kind::Leave { Directed::new(4, 1) } else { Directed::joinable() };
     let (join, old) = (join_words(&cluster.run.specs[NEW]), OLD + 1);
     let words = match kind {
         Kind::Join => join,
@@ -46,6 +46,7 @@ fn plan(kind: Kind) -> (Directed, String) {
     }
     if kind != Kind::Leave {
         cluster.run.start(NEW);
+        cluster.pass(2);
     }
     // A copy takes longer than a tick, as a real one does.
     cluster.run.world.faults(cluster.machine(NEW), |faults| faults.net_us = 15_000);
@@ -122,7 +123,7 @@ fn a_partition_moves_although_a_node_restarts_during_the_copy() {
 #[test]
 #[ignore = "full tier"]
 fn a_cancelled_join_takes_no_majority_from_a_group() {
-    let mut cluster = Directed::new(3, 1);
+    let mut cluster = Directed::joinable();
     cluster.run.start(NEW);
     cluster.kill(OLD);
     cluster.pass(3);
@@ -165,7 +166,7 @@ fn a_move_without_progress_says_what_it_waits_for() {
     cluster.kill(NEW);
     cluster.pass(10);
     let status = cluster.order(0, "status");
-    assert!(status.contains("plain data of vnodes 0, 1, 2 and 13 more is not copied to node 4"), "{status}");
+    assert!(status.contains("plain data of vnodes 0, 2, 7 is not copied to node 4"), "{status}");
     let logged = cluster.run.said.lock().unwrap().iter().filter(|line| line.starts_with("node 1:") && line.contains(STALLED)).count();
     assert_eq!(logged, 1);
     cluster.run.world.set_capacity(cluster.machine(NEW), u64::MAX);

@@ -40,11 +40,12 @@ fn a_rack_can_stop_only_while_the_others_are_healthy() {
 #[ignore = "full tier"]
 fn a_join_is_one_move_until_the_last_key_has_arrived() {
     for (words, at_rest) in [("status", "nothing moves"), ("--json can-stop 2", r#""can_stop":true"#)] {
-        let mut cluster = Directed::new(3, 1);
+        let mut cluster = Directed::joinable();
         for key in keys() {
             cluster.call(0, None, &["set", &key, "v"]).unwrap();
         }
         cluster.run.start(3);
+        cluster.pass(2);
         cluster.order(0, &join_words(&cluster.run.specs[3]));
         cluster.await_that("the vnodes have moved", |it| it.order(0, "--json status").contains(r#""vnodes_moving":0"#));
         assert_refused(&cluster, "can-stop 2", "wait to move");
