@@ -60,7 +60,6 @@ fn a_write_whose_replica_loses_the_key_meanwhile_has_an_unknown_outcome() {
 fn a_move_whose_damaged_source_needs_a_dead_node_advises_to_cancel_first() {
     let mut run = Run::without_faults(1, None, 4, 1);
     run.found_with(3, VNODES);
-    // Nodes ask for each other's vitals only once gossip has told their releases.
     run.air = Some(Air::draw(&run.world, &mut run.prng, false));
     run.boot().unwrap();
     run.await_version().unwrap();
