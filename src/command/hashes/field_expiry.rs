@@ -19,7 +19,7 @@ const DONE: i64 = 1;
 const DELETED: i64 = 2;
 
 /// Fields that the background removes at once.
-const REMOVED_AT_ONCE: u64 = 256;
+pub const REMOVED_AT_ONCE: u64 = 256;
 
 /// The fields that a command names behind FIELDS, which stands at `at`.
 pub(crate) fn fields<'a>(args: Args<'a>, at: usize, too_few: &'static str) -> Result<Args<'a>, CommandError> {

@@ -8,7 +8,7 @@ use crate::database::DatabasePart;
 use crate::places::time_of;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
-use ringkv_command::hashes::field_expiry::remove_expired;
+use ringkv_command::hashes::field_expiry::{REMOVED_AT_ONCE, remove_expired};
 use ringkv_command::storage::ends::{list_ended, remove_ended};
 use ringkv_command::table::Command;
 use ringkv_engine::EngineError;
@@ -83,9 +83,9 @@ impl List {
                 return Ok(());
             }
             let key = row.key.get(8..).unwrap_or_default();
-            run(database, self.remove, &[b"expired", key, at_ms.to_string().as_bytes()]).await?;
-            if self.due_until_ms(database).is_none() {
-                // A fence may have refused the command.
+            let reply = run(database, self.remove, &[b"expired", key, at_ms.to_string().as_bytes()]).await?;
+            // A hash keeps its row if more fields have this deadline. And a fence may have refused the command.
+            if reply == format!(":{REMOVED_AT_ONCE}\r\n").as_bytes() || self.due_until_ms(database).is_none() {
                 due.at(at_ms);
             }
             if count.is_multiple_of(KEYS_AT_ONCE) || database.io().slice_is_over() {
@@ -115,10 +115,10 @@ impl List {
     }
 }
 
-async fn run(database: &Rc<DatabasePart>, command: Command, words: &[&[u8]]) -> Result<(), EngineError> {
+async fn run(database: &Rc<DatabasePart>, command: Command, words: &[&[u8]]) -> Result<Vec<u8>, EngineError> {
     let mut args = OwnedArgs::default();
     words.iter().for_each(|word| args.push(word));
-    database.run_for_node(command, &args).await.map(drop)
+    database.run_for_node(command, &args).await
 }
 
 /// Lists the large collections that expire, in a database that an earlier release wrote.
