@@ -38,6 +38,12 @@ impl UserTable {
         loaded.load(text, has_all_channels, 0).is_err() || loaded.text() != self.text()
     }
 
+    /// Whether a file gives any user a limit.
+    pub fn has_limits_in(text: &str) -> bool {
+        let mut loaded = UserTable::default();
+        loaded.load(text, false, 0).is_ok() && loaded.limited().next().is_some()
+    }
+
     /// As `load`. The text becomes the cluster's newest file.
     pub fn load_file(&mut self, text: &str, has_all_channels: bool, now_ms: WallMs) -> Result<(), String> {
         self.load(text, has_all_channels, now_ms)?;

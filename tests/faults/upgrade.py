@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from tests.harness.faults import cause
 from tests.harness.nodes import Node, await_whole, cluster
-from tests.harness.processes import TARGET, built, options_with_short, output, run_test, workers
+from tests.harness.processes import TARGET, built, new_path, options_with_short, output, run_test, workers
 
 from .failover_redis import MEMBERS, SHORT_MEMBERS, fill_collections
 from .histories import REST_S, RedisLink, RefusedError, is_right_under
@@ -107,6 +107,20 @@ def check_cache(node: Node, step: int, least: float) -> None:
     assert least * fitting < (pages := int(ask(["dbsize"])[0].leaves()[0])) < 1.1 * fitting, f"the cache has {pages} of {fitting} pages"
 
 
+def check_file_with_limits(nodes: list[Node], old: str, new: str) -> None:
+    """An old node could not read such users."""
+    (file := new_path("users.acl")).write_text("user default on nopass ~* &* +@all\nuser limited on nopass maxrequests:5\n")
+    node, flags = nodes[2], nodes[2].flags
+    node.flags = [*flags, "--aclfile", str(file)]
+    node.stop()
+    node.restart(new).await_line("the aclfile is not loaded")
+    assert node.redis().ask("acl users").leaves() == [b"default"]
+    node.flags = flags
+    node.stop()
+    node.restart(old)
+    await_whole(nodes)
+
+
 def upgrade(nodes: list[Node], old: str, new: str, plan: Plan) -> None:
     programs = [old] * len(nodes)
     for step, (number, program) in enumerate((number, new if is_new else old) for number, is_new in plan.steps):
@@ -162,6 +176,7 @@ def main(given: argparse.Namespace) -> int:
     if [int(number) for number in release_of(old).split(".")] < [0, 1, 15]:
         upgrade_at_once(nodes, new, plan)
         return 0
+    check_file_with_limits(nodes, old, new)
     with workers(len(nodes)) as (threads, is_over):
         transfers = [threads.submit(transfer, node, is_over) for node in nodes]
         is_right = is_right_under(lambda: upgrade(nodes, old, new, plan), nodes, random.Random(1))

@@ -10,6 +10,7 @@ use ringkv_acl::files::{FOUNDING_MS, file_hash};
 use ringkv_acl::table::UserTable;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::Malformed;
+use ringkv_base::limits::TENANTS_VERSION;
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_base::time::Mono;
 use ringkv_engine::{Batch, EngineError, KeyRef};
@@ -70,6 +71,9 @@ pub async fn begin(common: &Common, cluster: Option<&Rc<Cluster>>) {
     let is_old = cluster.is_some() && (table.is_closed() || table.knows_file(hash));
     if is_old || hash == users.known().file_hash {
         return users.edit(Some(text), |table| table.note_unloaded_file(hash));
+    }
+    if cluster.is_some() && !common.node.has_version(TENANTS_VERSION) && UserTable::has_limits_in(text) {
+        return common.node.warn("the aclfile is not loaded: its limits need release 0.1.16 on all nodes. Run ACL LOAD after the upgrade");
     }
     let is_founder = table.is_empty() && cluster.is_some_and(|cluster| !cluster.topology().is_founded());
     let now_ms = if is_founder { FOUNDING_MS } else { common.io.wall_ms() };
