@@ -86,7 +86,8 @@ impl Grant<'_> {
             ("namespace", _) if object == b"databases" && request.namespace != Some("databases") => format!("{name} in the databases"),
             _ => format!("{name} in the {reason} {}", shown(object)),
         };
-        let deed = Deed { user: shown(user), from: from.map_or("a script".to_owned(), |from| from.ip().to_string()), what };
+        let inside = if context == "lua" { "a script" } else { "the cluster" };
+        let deed = Deed { user: shown(user), from: from.map_or(inside.to_owned(), |from| from.ip().to_string()), what };
         self.common.users.refuse(&Refused { reason, context, object, user, client }, deed, self.common.io.wall_ms());
         denial.sentence(user, request, false)
     }

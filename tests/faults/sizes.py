@@ -13,6 +13,7 @@ How far a flood gets past a limit depends on the machine, so that is printed and
 import argparse
 import json
 import socket
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -230,6 +231,16 @@ def check_limits(nodes: list[Node], prefixes: list[str]) -> None:
     nodes[0].client().put(b"neighbour", VALUE)
 
 
+def check_expired_fields(node: Node) -> None:
+    """Fields with one deadline are removed in several steps."""
+    node.tool("ns", "create", "fields", "--strict")
+    client, fields = client_of(node, "fields"), range(3000)
+    client.types("hset", "hash", "stays", 1, *(word for field in fields for word in (field, "v" * 500)))
+    wait_for("the hash counts", lambda: (gauge([node], "namespace_bytes", "fields") or 0) > LIMIT)
+    client.types("hpexpire", "hash", 100, "fields", len(fields), *fields)
+    wait_for("its fields count no longer", lambda: 0 < (gauge([node], "namespace_bytes", "fields") or 0) < 1000)
+
+
 def alone() -> None:
     node = lone("--memcached-port", 0, "--memcached-database", 5)
     check_limits([node], ["key:", "{tag}", "key:", "key:", "key:"])
@@ -249,6 +260,7 @@ def alone() -> None:
         assert all(client.expire(key, 200) for key in keys)
     for name in full:
         await_room(client_of(node, name), name)
+    check_expired_fields(node)
     assert attempt(built(), "ns", "alter", "plain", "--max-size", "10%", "--port", node.port).returncode != 0
 
 
@@ -297,7 +309,11 @@ def backups() -> None:
         client_of(source, name).multi_put([(b"{k}%d" % number, VALUE) for number in range(70)])
         source.tool("ns", "alter", name, "--max-size", "1MiB")
     source.tool("backup", file)
-    target.tool("restore", file)
+    (cut := new_path("cut")).write_bytes(file.read_bytes()[:-100])
+    with cut.open("rb") as stream:
+        assert subprocess.run([built(), "restore", "-", "--port", str(target.port)], stdin=stream, capture_output=True).returncode == 1
+    assert set(limits_of(target).values()) == {None}, "a limit would keep keys out of the next run"
+    target.tool("restore", file, "--settings")
     assert limits_of(target) == {"default": None} | dict.fromkeys(KINDS, LIMIT)
     assert all(client_of(target, name).get(b"{k}69")[0] == VALUE for name in KINDS)
     for name in KINDS:

@@ -117,10 +117,10 @@ pub(super) fn restore_as(
     if let Target::Types(loader) = &mut restore.target {
         loader.abandon();
     }
+    read?;
     for (name, bytes) in std::mem::take(&mut restore.due_max_sizes) {
         restore.set_max_size(&name, bytes);
     }
-    read?;
     restore.finish(&before)
 }
 
