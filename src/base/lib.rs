@@ -22,6 +22,7 @@ pub mod json;
 pub mod limits;
 pub mod map;
 pub mod metrics;
+mod planted;
 pub mod prefetch;
 pub mod prng;
 pub mod record;

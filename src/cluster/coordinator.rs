@@ -112,13 +112,9 @@ pub enum Planted {
     RemoveTakesUnseen,
 }
 
-impl Planted {
-    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
-    #[inline(always)]
-    pub fn is_in(self, planted: Option<Planted>) -> bool {
-        cfg!(debug_assertions) && planted == Some(self)
-    }
+ringkv_base::plantable!(pub Planted);
 
+impl Planted {
     pub const ALL: &[Planted] = &[
         Planted::PutRestamps,
         Planted::DupIsSuperseded,

@@ -153,13 +153,7 @@ pub enum Planted {
     NewcomerVotes,
 }
 
-impl Planted {
-    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
-    #[inline(always)]
-    pub(crate) fn is_in(self, planted: Option<Planted>) -> bool {
-        cfg!(debug_assertions) && planted == Some(self)
-    }
-}
+ringkv_base::plantable!(pub(crate) Planted);
 
 /// What a replica is given.
 #[derive(Clone)]

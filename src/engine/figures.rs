@@ -127,13 +127,9 @@ impl Engine {
     }
 }
 
-impl Planted {
-    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
-    #[inline(always)]
-    pub(crate) fn is_in(self, planted: Option<Planted>) -> bool {
-        cfg!(debug_assertions) && planted == Some(self)
-    }
+ringkv_base::plantable!(pub(crate) Planted);
 
+impl Planted {
     /// All of them.
     pub const ALL: [Planted; 11] = [
         Planted::SyncSkipped,

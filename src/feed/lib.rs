@@ -66,13 +66,7 @@ pub enum Planted {
     IgnoresFence,
 }
 
-impl Planted {
-    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
-    #[inline(always)]
-    pub(crate) fn is_in(self, planted: Option<Planted>) -> bool {
-        cfg!(debug_assertions) && planted == Some(self)
-    }
-}
+ringkv_base::plantable!(pub(crate) Planted);
 
 /// The same for the runs of archives and mirrors. Each takes out one of the rules F11 to F13.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,13 +23,9 @@ pub enum Planted {
     FloorBeforeArchives,
 }
 
-impl Planted {
-    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
-    #[inline(always)]
-    pub fn is_in(self, planted: Option<Planted>) -> bool {
-        cfg!(debug_assertions) && planted == Some(self)
-    }
+ringkv_base::plantable!(pub Planted);
 
+impl Planted {
     /// Each with its name in docs/internals/regions.md.
     pub const NAMED: [(Planted, &str); 19] = [
         (Planted::VersionWithoutRegion, "version_without_region"),

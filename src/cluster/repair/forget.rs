@@ -55,13 +55,9 @@ pub enum Planted {
     FloorNotInherited,
 }
 
-impl Planted {
-    /// Whether this bug is the planted one. In a release build that is a constant, so the compiler drops the bug's code.
-    #[inline(always)]
-    pub fn is_in(self, planted: Option<Planted>) -> bool {
-        cfg!(debug_assertions) && planted == Some(self)
-    }
+ringkv_base::plantable!(pub Planted);
 
+impl Planted {
     /// Those that a whole cluster can have.
     pub fn of(planted: Option<coordinator::Planted>) -> Option<Planted> {
         match planted.filter(|_| cfg!(debug_assertions))? {
