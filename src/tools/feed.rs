@@ -53,8 +53,11 @@ fn forget(config: &ClientConfig, kind: &str, name: &str, screen: Screen) -> Resu
 }
 
 fn status(config: &ClientConfig, is_json: bool, screen: Screen) -> Result<(), Failure> {
-    let mut link = Link::connect(config)?;
-    let text = link.status_text()?;
+    let asked = Link::connect(config).and_then(|mut link| Ok((link.status_text()?, link)));
+    if let (Err(why), true) = (&asked, is_json) {
+        (screen.say)(&crate::shell::failure_as_json(why));
+    }
+    let (text, link) = asked?;
     let fields = text.lines().filter_map(|line| line.strip_prefix("feed_")?.split_once(':'));
     if is_json {
         (screen.say)(&json_of(fields).to_string());

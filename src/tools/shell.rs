@@ -40,9 +40,14 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
     let mut code = exit::CLEAN;
     let done = carry_out(request, &credential, out, &mut code);
     if let (Err(why), true) = (&done, request.json) {
-        write(out.out, format!("{}\n", serde_json::json!({ "error": why })).as_bytes())?;
+        write(out.out, format!("{}\n", failure_as_json(why)).as_bytes())?;
     }
     done.map(|()| code)
+}
+
+/// What a report with `--json` prints if its request fails.
+pub(crate) fn failure_as_json(why: &impl std::fmt::Display) -> String {
+    serde_json::json!({ "error": why.to_string() }).to_string()
 }
 
 /// A command that prints its result and still fails sets the exit `code`.

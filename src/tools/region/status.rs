@@ -41,7 +41,7 @@ pub(super) fn run(own: &Region, only: Option<&str>, is_json: bool, screen: Scree
     let all = with_sinks(&mut own.cluster.caller(), only);
     if is_json {
         let report = all.as_ref().map(|all| json!({ "namespaces": Vec::from_iter(all.iter().map(json_of)) }));
-        (screen.say)(&report.unwrap_or_else(|why| json!({ "error": why.to_string() })).to_string());
+        (screen.say)(&report.map_or_else(crate::shell::failure_as_json, |report| report.to_string()));
         return all.map(drop);
     }
     let (all, mut rows) = (all?, vec![HEADS.map(str::to_owned)]);

@@ -1,7 +1,7 @@
 //! What scripts read: `--json`, exit codes, and the time of the last snapshot.
 
 use crate::common::cluster::Cluster;
-use crate::common::{Node, PATIENCE, becomes};
+use crate::common::{Node, PATIENCE, becomes, free_port, run};
 use ringkv::config::exit;
 use serde_json::{Value, json};
 
@@ -40,4 +40,14 @@ fn a_lone_node_reports_json_and_the_time_of_its_last_snapshot() {
     assert_eq!(node.metric("ringkv_last_snapshot_timestamp_seconds"), 0.0);
     assert_eq!(ask(&node, "snapshot monday").1["snapshot"], "monday");
     assert!(becomes(PATIENCE, || node.metric("ringkv_last_snapshot_timestamp_seconds") > 0.0));
+}
+
+#[test]
+fn each_report_prints_its_error_as_json_where_no_node_answers() {
+    let port = free_port().to_string();
+    for line in ["info", "snapshot x", "database show", "ns list", "merge list", "feed status", "region status", "cluster status"] {
+        let ended = run(&Vec::from_iter(line.split(' ').chain(["--json", "--port", &port])));
+        let report: Value = ended.out.parse().unwrap_or_else(|error| panic!("{line}: {error}: {ended:?}"));
+        assert!(ended.code == exit::FAILED && report["error"].to_string().contains(&port), "{line}: {ended:?}");
+    }
 }
