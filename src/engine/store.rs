@@ -612,7 +612,7 @@ impl Engine {
     /// Whether new data is refused, because this disk is full or those of the replicas are.
     #[inline]
     pub fn refuses_data(&self) -> bool {
-        self.core.room.is_lacking() || self.core.room.are_replicas_full.get()
+        self.core.room.refuses_data()
     }
 
     fn is_running(&self) -> Result<(), EngineError> {
@@ -648,7 +648,7 @@ impl Engine {
 
     /// While this is set, writes are refused as on a full disk, because other engines or replicas have no room.
     pub fn set_replicas_full(&self, are_full: bool) {
-        self.core.room.are_replicas_full.set(are_full);
+        self.core.room.set_replicas_full(are_full);
     }
 
     /// The journal has found the disk full. The engine gives up its reserve.
@@ -752,7 +752,7 @@ impl Engine {
         self.core.wal.on_durable(hook);
     }
 
-    /// Registers a hook. It is called now, whenever the disk is found full (true), and when writes are accepted again (false).
+    /// Registers a hook. It is called with `refuses_data`, now and whenever that changes.
     pub fn on_room(&self, hook: RoomHook) {
         self.core.room.on_change(hook);
     }

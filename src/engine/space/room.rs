@@ -46,7 +46,7 @@ const FREE_PART: u64 = 3;
 /// Removals wait this long for a merge. Then they are refused until it ends.
 const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Told when the disk is found full (true), and when writes are taken again (false).
+/// Told when a full disk makes the engine refuse writes (true), and when it takes them again (false).
 pub(crate) type RoomHook = Box<dyn Fn(bool)>;
 
 /// Whether the disk has room, as far as this shard knows.
@@ -57,7 +57,7 @@ pub(crate) struct Room {
     wanted: Cell<usize>,
     is_lacking: Cell<bool>,
     /// See `Engine::set_replicas_full`.
-    pub are_replicas_full: Cell<bool>,
+    are_replicas_full: Cell<bool>,
     /// The last flush found no room, and nothing was given up since.
     is_stuck: Cell<bool>,
     /// `is_lacking`, `covered` or `wanted` has changed.
@@ -171,15 +171,33 @@ impl Room {
     }
 
     fn set(&self, is_lacking: bool) {
-        if self.is_lacking.replace(is_lacking) != is_lacking {
+        if self.is_lacking.get() != is_lacking {
             self.release_removals(usize::MAX);
             self.changed.raise();
-            self.hook.borrow().iter().for_each(|hook| hook(is_lacking));
+            self.set_cause(&self.is_lacking, is_lacking);
         }
     }
 
+    pub(crate) fn set_replicas_full(&self, are_full: bool) {
+        self.set_cause(&self.are_replicas_full, are_full);
+    }
+
+    /// Sets one of the two causes of `refuses_data`, and tells the hook if that changes.
+    fn set_cause(&self, cause: &Cell<bool>, holds: bool) {
+        let refused = self.refuses_data();
+        cause.set(holds);
+        if self.refuses_data() != refused {
+            self.hook.borrow().iter().for_each(|hook| hook(!refused));
+        }
+    }
+
+    #[inline]
+    pub(crate) fn refuses_data(&self) -> bool {
+        self.is_lacking.get() || self.are_replicas_full.get()
+    }
+
     pub(crate) fn on_change(&self, hook: RoomHook) {
-        hook(self.is_lacking.get());
+        hook(self.refuses_data());
         *self.hook.borrow_mut() = Some(hook);
     }
 

@@ -622,6 +622,11 @@ fn fill_and_delete(faults: Faults) -> (u64, Duration) {
         }
         let took = io.now().since(began);
         assert_eq!(*told.borrow(), [false, true, false]);
+        // Another engine of the node may find the disk full first. The health check must learn of that refusal, too.
+        for are_full in [true, true, false] {
+            engine.set_replicas_full(are_full);
+        }
+        assert_eq!(told.borrow()[3..], [true, false]);
         assert_eq!(engine.read_value(key_ref(b"key 7"), io.wall_ms()).await?, None);
         engine.flush().await?;
         engine.close().await?;
