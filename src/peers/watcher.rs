@@ -497,7 +497,8 @@ impl LeaderWatcher {
             () if self.is_unfounded() => "the databases begin when all nodes run".to_owned(),
             () if !stuck.is_empty() => format!("the databases need a majority whose disks answer; the disk hangs at {stuck}"),
             () if missing.is_empty() => "the databases have no leader that this node reaches".to_owned(),
-            () if placement.most_owners(|node| !self.is_missing(node)) && !self.has_voters(&placement) => {
+            () if self.has_voters(&placement) => format!("the databases have no leader yet; no answer from {missing}"),
+            () if placement.most_owners(|node| !self.is_missing(node)) => {
                 format!("the databases need all their nodes after a crash under durability interval; no answer from {missing}")
             }
             () => format!("the databases need a majority of nodes {}; no answer from {missing}", listed(placement.holders())),

@@ -31,6 +31,16 @@ fn watch(watcher: &Rc<LeaderWatcher>) {
 }
 
 #[test]
+fn an_election_is_not_reported_as_a_lost_majority() {
+    let (mut run, leader) = led();
+    let watcher = run.sites[0].1.clone();
+    run.nodes[leader as usize - 1].fall(false);
+    run.wait("the dead leader still answers", |_| watcher.is_missing(leader)).unwrap();
+    assert_eq!(watcher.trouble(), format!("the databases have no leader yet; no answer from {leader}"));
+    run.world.end();
+}
+
+#[test]
 fn a_leader_that_is_left_alone_takes_no_new_clients_and_soon_lets_its_own_go() {
     let (mut run, leader) = led();
     let watcher = run.sites[0].1.clone();
