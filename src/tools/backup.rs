@@ -214,9 +214,12 @@ pub fn save_some(
         catalog::save(job, &mut client, &mut writer)?;
         server::save_libraries(job, &mut client, &mut writer)?;
         server::save_extras(job, &mut client, extras, &mut writer)?;
-    } else if let Some(name) = others.iter().find_map(|it| it.policy.as_ref()?.policy.strip_prefix("merge:")) {
-        for (name, lua) in client.merge_functions().map_err(say)?.iter().filter(|(known, _)| known == name.as_bytes()) {
-            writer.merge_function(name, lua).map_err(cannot_write)?;
+    } else {
+        catalog::save_options(&mut client, only, &mut writer)?;
+        if let Some(name) = others.iter().find_map(|it| it.policy.as_ref()?.policy.strip_prefix("merge:")) {
+            for (name, lua) in client.merge_functions().map_err(say)?.iter().filter(|(known, _)| known == name.as_bytes()) {
+                writer.merge_function(name, lua).map_err(cannot_write)?;
+            }
         }
     }
     for namespace in &others {

@@ -12,14 +12,12 @@ use std::time::Duration;
 const VERSION_PAUSE: Duration = Duration::from_millis(250);
 const VERSION_WAITS_MAX: u32 = 60;
 
-/// Writes the port's choice, what default times to live cover, the limits of size, and all merge functions, also those that no
-/// namespace uses.
+/// Writes the port's choice, the further options of all namespaces, and all merge functions, also those that no namespace uses.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
     if let Some(name) = port_choice(client).map_err(say)? {
         writer.port_choice(&name).map_err(cannot_write)?;
     }
-    writer.ttl_covers_all(&client.ttl_covers_all().map_err(say)?).map_err(cannot_write)?;
-    writer.max_sizes(&client.max_sizes().map_err(say)?).map_err(cannot_write)?;
+    save_options(client, None, writer)?;
     match client.merge_functions() {
         Ok(functions) => {
             job.tally.merge_functions = functions.len() as u64;
@@ -31,6 +29,15 @@ pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'
             Ok(())
         }
     }
+}
+
+/// Writes the options that a namespace's own record lacks: what its default time to live covers, and its limit of size.
+pub(super) fn save_options(client: &mut Client, only: Option<&str>, writer: &mut Writer<'_>) -> Result<(), String> {
+    let is_wanted = |name: &String| only.is_none_or(|only| name == only);
+    let (mut covering, mut limits) = (client.ttl_covers_all().map_err(say)?, client.max_sizes().map_err(say)?);
+    covering.retain(is_wanted);
+    limits.retain(|name, _| is_wanted(name));
+    writer.ttl_covers_all(&covering).and_then(|()| writer.max_sizes(&limits)).map_err(cannot_write)
 }
 
 /// `None` if the port has made no choice.
