@@ -188,6 +188,8 @@ pub(crate) fn update(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         b"delete" => classic::delete(db, &keys[0], words, out),
         verb @ (b"incr" | b"decr") => classic::count(db, &keys[0], verb == b"incr", words, out),
         b"touch" => classic::touch(db, &keys[0], words, out),
+        // The first word is the key. The flag `N` would create an item, also in a full database.
+        b"mg" | b"ma" if words.clone().skip(1).any(|flag| flag[0] == b'N') => Err(CommandError::from(SYNTAX).into()),
         b"mg" => meta::get(db, &keys[0], words, meta::Access::Write, out),
         b"md" => meta::delete(db, &keys[0], words, out),
         b"ma" => meta::count(db, &keys[0], words, out),
