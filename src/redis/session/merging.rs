@@ -5,9 +5,10 @@
 use super::Session;
 use super::dispatch::Dispatcher;
 use super::output::End;
-use crate::client::Wants;
 use crate::client::rights::row_for_rules;
+use crate::client::{Port, Wants};
 use crate::node::NamespaceCall;
+use crate::partition::transaction::ABORTED;
 use ringkv_command::table::words::row_of;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_conflict::commands::{self, needs_order};
@@ -30,6 +31,7 @@ impl Session {
         let mut ahead = Ahead::default();
         while self.client.about.borrow().is_known
             && self.client.wants.get() == Wants::All
+            && !self.dispatcher.is_at_memcached_port()
             && !redis.pause.is_on()
             && !redis.monitors.is_on()
         {
@@ -64,6 +66,10 @@ impl Session {
 }
 
 impl Dispatcher {
+    fn is_at_memcached_port(&self) -> bool {
+        matches!(self.client.about.borrow().port, Port::Memcached { .. })
+    }
+
     fn ask_namespace(&self, args: Args<'_>) -> Rc<dyn NamespaceCall> {
         let namespace = self.redis.common.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
         self.redis.node().call_namespace(namespace, self.access.user(), args)
@@ -99,6 +105,10 @@ impl Dispatcher {
         if self.transaction.is_open() {
             return self.refuse(&needs_order(b"multi"));
         }
+        // Of its requests, only `flush_all` would work.
+        if self.is_at_memcached_port() {
+            return self.refuse("ERR a namespace stands behind the database of this port; choose another with --memcached-database");
+        }
         self.answer_from(&self.ask_namespace(args), args).await;
     }
 
@@ -108,7 +118,10 @@ impl Dispatcher {
             return self.answer_without_database(row, args).await;
         }
         let is_away = self.access.has_databases_elsewhere;
-        if self.names_merging_database(row, args) {
+        if matches!(row.how, How::Own(Server::Exec)) && self.has_queued_for_merging_database() {
+            self.forget_transaction();
+            self.refuse(&format!("{ABORTED}{}", needs_order(b"multi")));
+        } else if self.names_merging_database(row, args) {
             self.refuse(&needs_order(row.name.as_bytes()));
         } else if !self.access.is_merging() {
             let is_about_slots = matches!(row.how, How::Own(Server::Cluster))
@@ -142,6 +155,12 @@ impl Dispatcher {
             }
         }
         true
+    }
+
+    /// A namespace may have taken the place of a database since the commands were queued.
+    fn has_queued_for_merging_database(&self) -> bool {
+        let is_merging = |number: &u8| self.redis.common.node.redis().is_merging(*number);
+        self.transaction.queue.as_ref().is_some_and(|queue| self.access.is_merging() || queue.databases.iter().any(is_merging))
     }
 
     /// A transaction, a swap or a copy would reach the strict database that a namespace hides.

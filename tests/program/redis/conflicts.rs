@@ -26,7 +26,13 @@ fn a_database_merges_or_refuses_and_never_hides_keys() {
     dialogue(&node, "set k strict -> +OK");
     assert!(shell(&node, "namespace create likes --on-conflict crdt --redis-database 0").contains("database 0 has keys"));
     assert!(shell(&node, "namespace create likes --on-conflict crdt --durability interval").contains("durability sync"));
+    let mut early = ["select 9 -> +OK; multi -> +OK", "multi -> +OK; select 9 -> +QUEUED"].map(|lines| {
+        let mut client = Typed::connect(node.redis);
+        client.dialogue(&format!("{lines}; set hidden 1 -> +QUEUED"));
+        client
+    });
     assert!(shell(&node, "namespace create likes --on-conflict crdt --redis-database 9").contains("redis-database=9"));
+    early.iter_mut().for_each(|client| client.dialogue("exec -> EXECABORT; ping -> +PONG"));
     dialogue(
         &node,
         "move k 9 -> strict data; swapdb 0 9 -> strict data; select 9 -> +OK; incr k -> :1; incrby k 4 -> :5; hset h f 1 -> :1; \
