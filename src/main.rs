@@ -220,7 +220,7 @@ fn backup(file: &Path, wanted: (Extras, Option<&str>), target: &config::Whole) -
     };
     tell(saved.and_then(|saved| {
         if saved.is_scanned {
-            complain("this backup is not of one moment: that needs a user who may read all keys");
+            complain("this backup is not of one moment: that needs role:backup for the databases and all strict namespaces");
         }
         let said = format!("saved {} keys of {}, {} bytes{}", saved.keys, places(&saved), saved.bytes, beside_keys(&saved));
         if missed == 0 { Ok(said) } else { Err(format!("{said}; the backup is incomplete, and lacks the {missed} things named above")) }

@@ -322,6 +322,7 @@ impl Denial {
             Denial::Namespace if refused_namespace(acl_request).is_none() => {
                 format!("User {user} has no permissions to access the databases")
             }
+            Denial::Namespace if object.is_empty() => format!("User {user} has no permissions to access a namespace that was removed"),
             Denial::Key(_) | Denial::Channel(_) if !is_verbose => format!("No permissions to access a {reason}"),
             _ => format!("User {user} has no permissions to access the '{object}' {reason}"),
         }

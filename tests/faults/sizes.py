@@ -182,6 +182,10 @@ def check_names(client: Client, name: str) -> None:
     assert is_refused(name, client.types, "smove", "{names}from", long, "a")
     assert is_refused(name, client.types, "xreadgroup", "group", "g", long, "streams", "{names}stream", ">")
     assert is_refused(name, client.types, "xautoclaim", "{names}stream", "g", long, 0, 0)
+    for verb in ("mg", "ma"):
+        with suppress(Error):
+            client.types("memcached-update", long, f"{verb} k N0")
+    assert client.types("exists", long) == 0
     client.types("rename", "{names}key", "{names}k")
     assert client.types("smove", "{names}from", "{names}to", "a") == 1
     assert client.types("xreadgroup", "group", "g", "known", "streams", "{names}stream", ">")
@@ -246,8 +250,9 @@ def alone() -> None:
     check_limits([node], ["key:", "{tag}", "key:", "key:", "key:"])
     full = {name: fill(client_of(node, name), name, "{again}") for name in ("plain", "crdt", "strict")}
     with socket.create_connection((node.host, node.memcached_port)) as memcached:
-        memcached.sendall(b"set item 0 0 1\r\nv\r\n")
-        assert memcached.recv(1000).startswith(b"SERVER_ERROR out of memory")
+        for request in (b"set item 0 0 1\r\nv\r\n", b"flush_all\r\n"):
+            memcached.sendall(request)
+            assert b"a namespace stands behind" in memcached.recv(1000), request
     node.restart()
     for name, keys in full.items():
         client = client_of(node, name)
@@ -328,6 +333,14 @@ def backups() -> None:
     assert all(client_of(target, name).get(b"{k}0")[0] == VALUE for name in KINDS)
     target.tool("restore", file, "--settings")
     assert limits_of(target) == limits_of(source)
+    source.tool("ns", "create", "timed", "--strict", "--ttl", "9h", "--max-size", "2MiB")
+    for name in ("plain", "timed"):
+        source.tool("backup", part := new_path("part"), "--namespace", name)
+        assert b"siblings" not in part.read_bytes()
+        if name in KINDS:
+            target.tool("ns", "remove", name, "--yes")
+        target.tool("restore", part)
+        assert limits_of(target)[name] == limits_of(source)[name]
 
 
 def upgrade(old: str) -> None:

@@ -39,7 +39,7 @@ pub(super) fn write_libraries(job: &mut Job<'_>, dump: &[u8], writer: &mut Write
 
 pub(super) fn save_extras(job: &mut Job<'_>, client: &mut Client, extras: Extras, writer: &mut Writer<'_>) -> Result<(), String> {
     if extras.users
-        && let Some(answer) = read(job, client, "every user", &[b"acl", b"list"], "; allow +acl|list, or use --no-users")?
+        && let Some(answer) = read(job, client, "every user", &[b"acl", b"list"], "; give the user that right, or use --no-users")?
     {
         let lines = texts(answer).ok_or("the node's answer to ACL LIST makes no sense")?;
         job.tally.users = lines.len() as u64;
