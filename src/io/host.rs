@@ -121,7 +121,7 @@ fn group_limits() -> GroupLimits {
 }
 
 /// How many descriptors this process may open now.
-pub(crate) fn nofile() -> u64 {
+pub fn nofile() -> u64 {
     limits(libc::RLIMIT_NOFILE).map_or(1024, |limits| limits.rlim_cur)
 }
 

@@ -56,6 +56,7 @@ use ringkv_io::{IpAddr, SocketAddr};
 use ringkv_peers::bridge::DATABASES_FOLDER;
 use ringkv_runtime::mailbox;
 use ringkv_runtime::mailbox::MailboxEnds;
+use ringkv_runtime::node_connections::NodeConnections;
 use ringkv_runtime::plan::RedisPlan;
 use ringkv_runtime::plan::SlotsPlan;
 use ringkv_runtime::plan::{MemcachedPlan, Plan, SentinelPlan, StartFailure};
@@ -339,6 +340,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             has_redis_dump: Arc::default(),
             feed_clock: Arc::default(),
             overdraft: resident::overdraft(config.memory_bytes),
+            connections: Arc::new(NodeConnections::within(host::nofile() as usize)),
         },
         redis_port: 0.into(),
         publish_every: Duration::from_millis(500),

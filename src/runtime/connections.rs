@@ -2,10 +2,13 @@
 
 use super::Common;
 use super::conn::Conn;
+use super::node_connections::NodeConnections;
 use ringkv_base::limits::CORE_CONNECTIONS_MAX;
 use ringkv_io::Socket;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The last connections of a core are for administrators, and for other nodes.
@@ -13,22 +16,34 @@ const RESERVED: usize = 64;
 /// A connection among them has so long to log in.
 pub const LOGIN_TIME: Duration = Duration::from_secs(1);
 
+/// A core that is half full takes no more connections of a user with limits who has so many at the node.
+const LIMITED_USER_MAX: usize = 1000;
+
 /// See the module.
-#[derive(Default)]
 pub struct Connections {
     count: Cell<usize>,
+    of_node: Arc<NodeConnections>,
     /// To be let go at the end.
     open: RefCell<Vec<(Weak<Conn>, Socket)>>,
 }
 
 impl Connections {
+    pub(crate) fn new(of_node: Arc<NodeConnections>) -> Connections {
+        Connections { count: Cell::new(0), of_node, open: RefCell::default() }
+    }
+
     /// How many are open, those among them that have said no hello yet.
     pub fn count(&self) -> usize {
         self.count.get()
     }
 
     pub fn is_in_reserve(&self) -> bool {
-        self.count() > CORE_CONNECTIONS_MAX - RESERVED
+        self.count() > CORE_CONNECTIONS_MAX - RESERVED || self.of_node.count.load(Ordering::Relaxed) > self.of_node.unreserved
+    }
+
+    /// Whether a user with limits must leave the other connections to other users. He has `held` at the node.
+    pub(crate) fn are_too_many(&self, held: usize) -> bool {
+        self.count() > CORE_CONNECTIONS_MAX / 2 && held > LIMITED_USER_MAX || held > self.of_node.unreserved / 2
     }
 
     pub fn add(&self, conn: &Rc<Conn>, socket: &Socket) {
@@ -57,15 +72,17 @@ pub struct Counted(Rc<Common>);
 
 impl Counted {
     pub fn new(common: &Rc<Common>) -> Counted {
-        let count = &common.connections.count;
+        let Connections { count, of_node, .. } = &common.connections;
         count.set(count.get() + 1);
+        of_node.count.fetch_add(1, Ordering::Relaxed);
         Counted(common.clone())
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        let count = &self.0.connections.count;
+        let Connections { count, of_node, .. } = &self.0.connections;
         count.set(count.get() - 1);
+        of_node.count.fetch_sub(1, Ordering::Relaxed);
     }
 }

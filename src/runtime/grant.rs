@@ -7,12 +7,9 @@ use ringkv_acl::log::Refused;
 use ringkv_acl::rights::Places;
 use ringkv_acl::selector::{AclRequest, Denial};
 use ringkv_acl::user::User;
-use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES};
+use ringkv_base::limits::DATABASES;
 use ringkv_io::SocketAddr;
 use std::sync::Arc;
-
-/// A half-full core takes no further connection of a user with limits who has about so many at the node.
-const LIMITED_CONNECTIONS_MAX: usize = 1000;
 
 /// What one user may do now. A deleted user may do nothing.
 #[derive(Clone, Copy)]
@@ -101,9 +98,8 @@ impl Grant<'_> {
     /// Whether this core has room for the user's new connection, which it has counted already.
     pub fn may_connect(self) -> bool {
         // Each connection of a user with limits holds his meter, and so does each core.
-        let has_many = || self.common.users.meter(self.user).is_some_and(|meter| Arc::strong_count(&meter) > LIMITED_CONNECTIONS_MAX);
-        let connections = &self.common.connections;
-        let is_crowded = connections.is_in_reserve() || connections.count() > CORE_CONNECTIONS_MAX / 2 && has_many();
+        let (connections, meter) = (&self.common.connections, self.common.users.meter(self.user));
+        let is_crowded = connections.is_in_reserve() || meter.is_some_and(|meter| connections.are_too_many(Arc::strong_count(&meter)));
         !is_crowded || self.has(User::is_administrator)
     }
 

@@ -15,6 +15,7 @@ mod latency;
 pub mod mailbox;
 pub mod namespaces;
 pub mod node;
+pub mod node_connections;
 pub(crate) mod own_writes;
 pub mod plan;
 pub mod pressure;
@@ -113,7 +114,7 @@ impl Common {
             stats: Stats::default(),
             pressure: pressure::Pressure::default(),
             answers: Answers::default(),
-            connections: Connections::default(),
+            connections: Connections::new(node.redis().connections.clone()),
             tls_acceptor: tls_acceptor::TlsAcceptor::default(),
             users: users::CoreUsers::new(&node.redis().users),
             groups: OnceCell::new(),

@@ -2,6 +2,7 @@
 
 use super::flow::overdraft::Overdraft;
 use super::namespaces::Durability;
+use super::node_connections::NodeConnections;
 use super::sizes::Sizes;
 use super::stats::StatsRegistry;
 use super::strict::StrictNamespaces;
@@ -155,6 +156,7 @@ pub struct RedisPlan {
     pub feed_clock: Arc<std::sync::atomic::AtomicU64>,
     /// All threads of the node share it.
     pub overdraft: Arc<Overdraft>,
+    pub connections: Arc<NodeConnections>,
 }
 
 /// How the port for Redis Sentinel clients is to be.
@@ -287,6 +289,7 @@ impl RedisPlan {
             has_redis_dump: Arc::default(),
             feed_clock: Arc::default(),
             overdraft: Arc::default(),
+            connections: Arc::new(NodeConnections::within(usize::MAX)),
         }
     }
 }

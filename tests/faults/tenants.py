@@ -189,6 +189,20 @@ def reserve() -> None:
     assert native_as(node, "boss").ping() and redis_as(node, "boss").call("acl deluser tenant") == b"1"
 
 
+def few_files() -> None:
+    """The process may open fewer files than a core has connections."""
+    node = Node("--cores", ",".join(map(str, CPUS[:2])), "--memory", "128MiB", program=["prlimit", "--nofile=1024", built()]).ready()
+    add_user(node, "tenant", "~* +@read")
+    add_user(node, "boss", "role:admin")
+    add_user(node, "limited", "~* +@read maxrequests:1m")
+    crowd = []
+    for user, most in (("limited", 384), ("tenant", 768)):
+        while not (answer := (link := Connection(node.redis_port)).ask(f"auth {user} {PASSWORD}")).is_error:
+            crowd.append(link)
+        assert b"max number of clients" in answer.raw and most - 16 < len(crowd) <= most, (user, len(crowd), answer)
+    assert native_as(node, "boss").ping() and redis_as(node, "boss").call("acl deluser tenant") == b"1"
+
+
 def entries(node: Node, name: str) -> list[dict[str, object]]:
     return [json.loads(line) for line in (node.data / "audit" / name).read_text().splitlines()]
 
@@ -244,7 +258,7 @@ def audit() -> None:
         assert len(entries(node.restart(), "changes.log")) >= count
 
 
-PARTS = {part.__name__: part for part in (rates, rates_in_a_cluster, debts, impatience, reserve, audit)}
+PARTS = {part.__name__: part for part in (rates, rates_in_a_cluster, debts, impatience, reserve, few_files, audit)}
 
 
 def test(given: argparse.Namespace) -> None:

@@ -95,7 +95,7 @@ scripts! {
     flipped_bits: "python3 -m tests.faults.heal", [];
     rights_at_a_lone_node: "python3 -m tests.faults.rights alone", [];
     rights_in_a_cluster: "python3 -m tests.faults.rights cluster", [];
-    limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts impatience reserve", [];
+    limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts impatience reserve few_files", ["prlimit"];
     sizes_alone: "python3 -m tests.faults.sizes counts alone sampled backups", [];
     sizes_in_a_cluster: "python3 -m tests.faults.sizes replicas", [];
     audit_log: "python3 -m tests.faults.tenants audit", [];
