@@ -92,7 +92,7 @@ fn fetch(run: &ExportRun, password: Vec<u8>, out: &mut dyn Write) -> Result<(Sur
     let mut link = Link::connect(&server, is_over.clone()).map_err(advice)?;
     let wish = [b"REPLCONF", &b"rdb-only"[..], b"1", b"capa", b"left-out", b"field-deadlines", run.field_deadlines.as_bytes()];
     if let Reply::Error(why) = link.one(&wish).map_err(advice)? {
-        let hint = if why.starts_with(b"ERR") { "; it is no ringkv node, or one from before `export`" } else { "" };
+        let hint = if why.starts_with(b"ERR") { "; export needs the Redis port of a ringkv node" } else { "" };
         return Err(link.refused(&why) + hint);
     }
     let lost = |error: io::Error| match error.kind() {
