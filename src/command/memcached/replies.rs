@@ -137,9 +137,9 @@ impl Replies {
             }
             (Some(Awaited::Fixed(text)), _) => out.extend_from_slice(&text),
             (Some(Awaited::Nothing), _) => {}
-            (Some(Awaited::Login), Some(_)) => {
+            (Some(Awaited::Login), Some(error)) => {
                 self.needs_login = true;
-                out.extend_from_slice(b"CLIENT_ERROR authentication failure\r\n");
+                put_error(error, out);
             }
             (_, Some(error)) => put_error(error, out),
             (Some(Awaited::Login), None) => out.extend_from_slice(b"STORED\r\n"),
@@ -159,6 +159,7 @@ impl Replies {
 fn put_error(error: &[u8], out: &mut Vec<u8>) {
     let (kind, text): (&[u8], &[u8]) = match error.split(|byte| *byte == b' ').next().unwrap_or_default() {
         b"NOAUTH" => (b"CLIENT_ERROR ", b"unauthenticated"),
+        b"WRONGPASS" => (b"CLIENT_ERROR ", b"authentication failure"),
         b"NOPERM" => (b"CLIENT_ERROR ", error),
         // Clients know these words.
         b"OOM" => (b"SERVER_ERROR ", b"out of memory storing object"),

@@ -120,7 +120,8 @@ fn a_binary_request_is_a_text_request_with_other_bytes() {
 #[test]
 fn the_first_set_logs_in_until_it_succeeds() {
     let translator = &mut Translator::new(15, true);
-    for (answer, reply) in [("-WRONGPASS\r\n", "CLIENT_ERROR authentication failure\r\n"), ("+OK\r\n", "STORED\r\n")] {
+    let full = ("-ERR max number of clients reached\r\n", "SERVER_ERROR ERR max number of clients reached\r\n");
+    for (answer, reply) in [("-WRONGPASS\r\n", "CLIENT_ERROR authentication failure\r\n"), full, ("+OK\r\n", "STORED\r\n")] {
         assert_eq!(commands(translator, b"set auth 0 0 9\r\nada a b c\r\n"), ["auth|ada|a b c"]);
         assert_eq!(replies(translator, answer), reply);
     }

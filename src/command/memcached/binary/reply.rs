@@ -105,7 +105,7 @@ impl Asked {
 
     pub(in crate::memcached) fn put_error(&self, error: &[u8], out: &mut Vec<u8>) {
         let packet = match Words(error).next().unwrap_or_default() {
-            code if code == b"NOAUTH" || Verb::of(self.opcode) == Verb::Login => Status::NoLogin.into(),
+            b"NOAUTH" | b"WRONGPASS" => Status::NoLogin.into(),
             b"OOM" => Status::NoMemory.into(),
             b"NOPERM" => Packet { value: error, ..Status::NoLogin.into() },
             _ => Packet { value: error, ..Status::Failed.into() },
