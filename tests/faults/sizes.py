@@ -161,6 +161,9 @@ def check_native_roads(client: Client, name: str) -> None:
     if name != "plain":
         await_refusal(name, client.types, "set", "small", "v")
         await_refusal(name, client.types, "mset", "{a}1", "v", "{a}2", "v")
+    for words in (["eval", "return 1", 0], transaction(["get", "small"])) if name == "crdt" else ():
+        with suppress(Error):
+            assert not is_refused(name, client.types, *words), "the limit is not why this fails"
     if name in ("crdt", "strict"):
         await_refusal(name, client.types, *transaction(["sadd", "set", "m"], ["expire", "set", 100]))
         assert client.types("srem", "set", "absent") == 0

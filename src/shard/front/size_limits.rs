@@ -8,6 +8,7 @@ use super::census::{HURRY, IDLE_LOOK_EVERY, LOOK_EVERY};
 use ringkv_base::limits::TENANTS_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
+use ringkv_conflict::commands;
 use ringkv_engine::space::usage::ROW_BYTES;
 use ringkv_io::Class;
 use ringkv_quorum::cluster::Cluster;
@@ -70,9 +71,13 @@ fn added_bytes(command: &Command<'_>) -> Option<usize> {
         Command::NamespaceCall { words } => {
             let name = words.first()?;
             let is = |own: &str| name.eq_ignore_ascii_case(own.as_bytes());
-            // A `resolve` without a value deletes. The only transaction of a conflict policy adds to a key.
-            let adds = is("import") || is("multi") || is("resolve") && words.len() > 3;
-            let adds = adds || ringkv_command::table::find(name).is_some_and(|row| row.may_add);
+            // A command that no conflict policy has gets that as its error.
+            let may_add = |name: &[u8]| {
+                (commands::named(name).is_some() || is("mset")) && ringkv_command::table::find(name).is_some_and(|row| row.may_add)
+            };
+            // A `resolve` without a value deletes. The only transaction of a conflict policy begins with a command that adds to a key.
+            let adds = is("import") || is("resolve") && words.len() > 3 || is("multi") && words.get(2).is_some_and(|first| may_add(first));
+            let adds = adds || may_add(name);
             adds.then(|| ROW_BYTES + words.iter().map(|word| word.len()).sum::<usize>())
         }
         _ => None,
