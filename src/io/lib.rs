@@ -33,6 +33,10 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+/// How long an operation on a path waits for a free descriptor, and its pause between two tries.
+const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(10);
+const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(2);
+
 pub use executor::alarm::Alarm;
 pub use executor::race::within;
 pub use executor::tasks::Task;
@@ -312,10 +316,18 @@ impl Io {
         OpFuture::new(self, op(file.handle.fd), Some(&file.handle)).await
     }
     /// The same for an operation on this path, which the error names where an operator can mend it.
-    async fn perform_at(&self, path: &Path, op: Op) -> io::Result<Done> {
-        self.perform(op).await.map_err(|error| if disk::trouble::is_of_the_host(&error) { disk::trouble::at(path, error) } else { error })
+    /// A burst of connections can take all descriptors until they are refused. That must not stop a core, so the operation waits for one.
+    async fn perform_at(&self, path: &Path, op: impl Fn() -> Op) -> io::Result<Done> {
+        let until = self.now().plus(DESCRIPTOR_WAIT_MAX);
+        loop {
+            match self.perform(op()).await {
+                Err(error) if disk::trouble::is_out_of_files(&error) && self.now() < until => self.sleep(DESCRIPTOR_PAUSE).await,
+                Err(error) if disk::trouble::is_of_the_host(&error) => return Err(disk::trouble::at(path, error)),
+                done => return done,
+            }
+        }
     }
-    async fn unit_at(&self, path: &Path, op: Op) -> io::Result<()> {
+    async fn unit_at(&self, path: &Path, op: impl Fn() -> Op) -> io::Result<()> {
         self.perform_at(path, op).await.map(|_| ())
     }
     fn socket(&self, fd: Fd) -> Socket {
@@ -331,7 +343,7 @@ impl Io {
 
     /// Opens a file, O_DIRECT where the file system allows it.
     pub async fn open(&self, path: &Path, how: OpenHow) -> io::Result<File> {
-        match self.perform_at(path, Op::Open { path: path.into(), how }).await? {
+        match self.perform_at(path, || Op::Open { path: path.into(), how }).await? {
             Done::Opened(fd) => Ok(File { handle: Rc::new(FileHandle { io: self.clone(), fd }) }),
             other => unexpected(&other),
         }
@@ -387,11 +399,11 @@ impl Io {
     }
     /// Renames, over an existing file too. Durable with `sync_dir` of both folders.
     pub async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.unit_at(to, Op::Rename { from: from.into(), to: to.into() }).await
+        self.unit_at(to, || Op::Rename { from: from.into(), to: to.into() }).await
     }
     /// Gives a file another name; fails if it is taken. Durable with `sync_dir`.
     pub async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.unit_at(to, Op::Link { from: from.into(), to: to.into() }).await
+        self.unit_at(to, || Op::Link { from: from.into(), to: to.into() }).await
     }
     /// Removes a file without blocking the core: a large one is truncated in steps first, if no other name holds it. Who still has it
     /// open may find it empty.
@@ -405,11 +417,11 @@ impl Io {
     /// Like `remove`, with steps of this size. A crash may leave a shortened file.
     pub async fn remove_in_steps(&self, path: &Path, step_bytes: u64) -> io::Result<()> {
         assert!(step_bytes > 0);
-        self.unit_at(path, Op::Unlink { path: path.into(), step_bytes }).await
+        self.unit_at(path, || Op::Unlink { path: path.into(), step_bytes }).await
     }
     /// Makes a folder; no error if it is there.
     pub async fn make_dir(&self, path: &Path) -> io::Result<()> {
-        self.unit_at(path, Op::MakeDir { path: path.into() }).await
+        self.unit_at(path, || Op::MakeDir { path: path.into() }).await
     }
     /// As `make_dir`, and the folder's name is durable.
     pub async fn make_durable_dir(&self, path: &Path) -> io::Result<()> {
@@ -419,15 +431,15 @@ impl Io {
 
     /// Removes an empty folder.
     pub async fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        self.unit_at(path, Op::RemoveDir { path: path.into() }).await
+        self.unit_at(path, || Op::RemoveDir { path: path.into() }).await
     }
     /// The folder's names are durable.
     pub async fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.unit_at(path, Op::SyncDir { path: path.into() }).await
+        self.unit_at(path, || Op::SyncDir { path: path.into() }).await
     }
     /// Entries in order of names. Blocks the core, so only for a start or a copy.
     pub async fn list(&self, path: &Path) -> io::Result<Vec<Entry>> {
-        match self.perform_at(path, Op::List { path: path.into() }).await? {
+        match self.perform_at(path, || Op::List { path: path.into() }).await? {
             Done::Entries(entries) => Ok(entries),
             other => unexpected(&other),
         }

@@ -85,8 +85,7 @@ pub(super) fn look_after(held: HeldFolder, plan: Arc<Plan>, tell: mpsc::Sender<N
             if plan.port.load(Ordering::Acquire) == 0 {
                 continue;
             }
-            let found = if is_known { watch.look() } else { learn(&mut watch, &plan.data) };
-            is_known = true;
+            let found = if is_known { watch.look() } else { learn(&mut watch, &plan.data).map(|has_learnt| is_known = has_learnt) };
             note_redis_dump(&plan);
             if host::mono() >= measure_at {
                 note_last_snapshot(&plan);
@@ -123,13 +122,13 @@ fn note_last_snapshot(plan: &Plan) {
     }
 }
 
-/// Begins to look after the parts of the folder.
-fn learn(watch: &mut Watch, data: &Path) -> Result<(), String> {
+/// Begins to look after the parts of the folder. False: it cannot be listed now, for example because no more files can be opened.
+fn learn(watch: &mut Watch, data: &Path) -> Result<bool, String> {
     watch.look()?;
-    let names = host::names(data).map_err(|error| trouble::explain_at(data, error))?;
+    let Ok(names) = host::names(data) else { return Ok(false) };
     let (folders, files) = lasting_parts(data, &names);
     watch.learn(&folders, files)?;
-    watch.look()
+    watch.look().map(|()| true)
 }
 
 /// Files that a core needs and that were not there. The core may just have removed them itself: then it soon names them no longer.

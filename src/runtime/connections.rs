@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The last connections of a core are for administrators, and for other nodes.
-const RESERVED: usize = 64;
+const RESERVED: isize = 64;
 /// A connection among them has so long to log in.
 pub const LOGIN_TIME: Duration = Duration::from_secs(1);
 
@@ -37,13 +37,19 @@ impl Connections {
         self.count.get()
     }
 
+    /// How many more this core and the node can take. It is negative while some are being refused.
+    pub fn room(&self) -> isize {
+        let left = |max: usize, count: usize| isize::try_from(max).unwrap_or(isize::MAX) - count as isize;
+        left(CORE_CONNECTIONS_MAX, self.count()).min(left(self.of_node.max, self.of_node.count.load(Ordering::Relaxed)))
+    }
+
     pub fn is_in_reserve(&self) -> bool {
-        self.count() > CORE_CONNECTIONS_MAX - RESERVED || self.of_node.count.load(Ordering::Relaxed) > self.of_node.unreserved
+        self.room() < RESERVED
     }
 
     /// Whether a user with limits must leave the other connections to other users. He has `held` at the node.
     pub(crate) fn are_too_many(&self, held: usize) -> bool {
-        self.count() > CORE_CONNECTIONS_MAX / 2 && held > LIMITED_USER_MAX || held > self.of_node.unreserved / 2
+        self.count() > CORE_CONNECTIONS_MAX / 2 && held > LIMITED_USER_MAX || held > self.of_node.max / 2
     }
 
     pub fn add(&self, conn: &Rc<Conn>, socket: &Socket) {

@@ -196,11 +196,18 @@ def few_files() -> None:
     add_user(node, "boss", "role:admin")
     add_user(node, "limited", "~* +@read maxrequests:1m")
     crowd = []
-    for user, most in (("limited", 384), ("tenant", 768)):
+    for user, most in (("limited", 384), ("tenant", 768 - RESERVED)):
         while not (answer := (link := Connection(node.redis_port)).ask(f"auth {user} {PASSWORD}")).is_error:
             crowd.append(link)
         assert b"max number of clients" in answer.raw and most - 16 < len(crowd) <= most, (user, len(crowd), answer)
-    assert native_as(node, "boss").ping() and redis_as(node, "boss").call("acl deluser tenant") == b"1"
+    boss = native_as(node, "boss")
+    assert redis_as(node, "boss").call("ping") == b"PONG"
+    # These are served as `default`, an administrator, until there is no room for any client.
+    crowd += [Connection(node.redis_port) for _ in range(400)]
+    assert b"max number of clients" in crowd[-1].read().raw
+    for key in range(100):
+        boss.put(b"%d" % key, b"v" * 500_000)
+    wait_for("the node writes a table", lambda: node.metrics().sum("flushes_total") > 0)
 
 
 def entries(node: Node, name: str) -> list[dict[str, object]]:

@@ -451,6 +451,25 @@ fn a_close_with_unread_bytes_is_a_reset_for_the_peer() {
 }
 
 #[test]
+fn a_file_waits_for_a_free_descriptor() {
+    run("waiting file", UringConfig { descriptors: 8, ..small() }, |io, folder| {
+        Box::pin(async move {
+            let mut listeners = Vec::new();
+            while let Ok(listener) = io.listen("127.0.0.1:0".parse().unwrap()).await {
+                listeners.push(listener);
+            }
+            let closer = io.clone();
+            let closing = io.spawn(Class::Foreground, async move {
+                closer.sleep(Duration::from_millis(20)).await;
+                drop(listeners);
+            });
+            io.open(&folder.join("file"), crate::OpenHow::Create).await.unwrap();
+            closing.await;
+        })
+    });
+}
+
+#[test]
 fn a_full_table_of_descriptors_refuses_and_recovers() {
     run("full table", UringConfig { descriptors: 8, ..small() }, |io, _| {
         Box::pin(async move {

@@ -51,7 +51,7 @@ pub(crate) async fn listen(redis: Rc<Redis>, listener: Listener, port: Port) {
             }
             // A Unix socket has no TLS.
             Ok((socket, UNIX_ADDRESS)) => begin(&redis, socket, (UNIX_ADDRESS, port), Vec::new()),
-            Ok((socket, address)) if NodeTls::current().is_some() && redis.common.connections.count() < CORE_CONNECTIONS_MAX => {
+            Ok((socket, address)) if NodeTls::current().is_some() && redis.common.connections.room() > 0 => {
                 drop(io.spawn(Class::Foreground, deal_or_enter(redis.clone(), Counted::new(&redis.common), socket, (address, port))));
             }
             Ok((socket, address)) => begin(&redis, socket, (address, port), Vec::new()),
@@ -76,7 +76,7 @@ async fn deal_or_enter(redis: Rc<Redis>, counted: Counted, socket: Socket, (addr
 /// A new connection from core 0.
 pub(crate) async fn enter_dealt(redis: Rc<Redis>, Dealt { parcel, from, port }: Dealt<Port>) {
     match redis.common.io.attach(parcel).await {
-        Ok(socket) if redis.common.connections.count() >= CORE_CONNECTIONS_MAX => deny(redis, socket, port, Reason::Connections).await,
+        Ok(socket) if redis.common.connections.room() <= 0 => deny(redis, socket, port, Reason::Connections).await,
         Ok(socket) => enter(redis.clone(), Counted::new(&redis.common), socket, (from, port)).await,
         Err(_) => {}
     }
@@ -129,7 +129,7 @@ fn about_new(redis: &Redis, address: SocketAddr, port: Port) -> About {
 fn begin_as(redis: &Rc<Redis>, socket: Socket, about: About, rest: Vec<u8>) {
     let port = about.port;
     let io = &redis.common.io;
-    if redis.common.connections.count() >= CORE_CONNECTIONS_MAX {
+    if redis.common.connections.room() <= 0 {
         return drop(io.spawn(Class::Foreground, deny(redis.clone(), socket, port, Reason::Connections)));
     }
     let counted = Counted::new(&redis.common);

@@ -8,7 +8,7 @@ use super::shard::Shard;
 use super::welcome::welcome;
 use arrayvec::ArrayVec;
 use ringkv_acl::UserId;
-use ringkv_base::limits::{CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, UNFINISHED_BYTES_FREE};
+use ringkv_base::limits::{CORE_REFUSALS_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, UNFINISHED_BYTES_FREE};
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::SocketAddr;
 use ringkv_io::net::tls::PLAIN_REFUSED;
@@ -40,7 +40,7 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
     let mut next_core = 0u16;
     while !shard.common.is_closing() {
         match io.accept(&listener).await {
-            Ok((socket, from)) if shard.common.connections.count() < CORE_CONNECTIONS_MAX + CORE_REFUSALS_MAX => {
+            Ok((socket, from)) if shard.common.connections.room() > -(CORE_REFUSALS_MAX as isize) => {
                 let turn = next_core;
                 next_core = (next_core + 1) % shard.common.node.cores;
                 let shard = shard.clone();
@@ -71,7 +71,7 @@ pub(crate) struct NativePort {
 
 /// A new connection from core 0.
 pub(crate) async fn greet_dealt(shard: Rc<Shard>, Dealt { parcel, from, port }: Dealt<NativePort>) {
-    if shard.common.connections.count() >= CORE_CONNECTIONS_MAX + CORE_REFUSALS_MAX {
+    if shard.common.connections.room() <= -(CORE_REFUSALS_MAX as isize) {
         shard.common.stats.refusals.add(Reason::Connections);
     } else if let Ok(socket) = shard.common.io.attach(parcel).await {
         greet(shard, socket, from, port.turn).await;
@@ -248,7 +248,7 @@ pub(crate) async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, 
 
 /// Serves a connection after its hello, until either side closes it.
 async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<u8>) {
-    if shard.common.connections.count() > CORE_CONNECTIONS_MAX || !shard.common.grant(greeting.login.0).may_connect() {
+    if shard.common.connections.room() < 0 || !shard.common.grant(greeting.login.0).may_connect() {
         let until = shard.common.io.now().plus(Duration::from_secs(1));
         let _ = within(&shard.common.io, until, shard.common.io.send(&socket, too_many(shard, greeting))).await;
         return shard.common.io.close(&socket);
