@@ -5,7 +5,7 @@
 # scripts/deploy/ has clusters of three such containers. The file `secret` holds what clients must say; user 10001 must be able to read
 # it. Where the container may not use io_uring (Docker's own rules forbid it), the node runs on epoll; --security-opt seccomp=unconfined
 # gives it io_uring.
-FROM rust:1.92-trixie AS build
+FROM rust:1.100-trixie AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --release --package ringkv --bin ringkv \

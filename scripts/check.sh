@@ -37,7 +37,7 @@ lint() {
 outside() (
     crate=$(mktemp -d) && trap 'rm -r "$crate"' EXIT
     mkdir -p "$crate/src/bin" && cp "${@:2}" "$crate/src/bin" && cp Cargo.lock "$crate" || exit
-    printf '[package]\nname = "outside"\nedition = "2021"\n[workspace]\n[profile.dev]\ndebug = false\n' >"$crate/Cargo.toml"
+    printf '[package]\nname = "outside"\nedition = "2024"\n[workspace]\n[profile.dev]\ndebug = false\n' >"$crate/Cargo.toml"
     awk -v n="$1" '/^```/ { on = /toml/ && ++seen == n; next } on' client/README.md | sed "s|\.\./ringkv|$PWD|" >>"$crate/Cargo.toml"
     cargo check --quiet --offline --manifest-path "$crate/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}"
 )

@@ -38,7 +38,7 @@ impl Permutation {
         let (mask_left, mask_right) = ((1u64 << self.bits_left) - 1, (1u64 << self.bits_right) - 1);
         let (mut left, mut right) = (value >> self.bits_right, value & mask_right);
         loop {
-            for pair in self.keys.chunks_exact(2).rev() {
+            for pair in self.keys.as_chunks::<2>().0.iter().rev() {
                 right ^= mix(left ^ pair[1]) & mask_right;
                 left ^= mix(right ^ pair[0]) & mask_left;
             }
@@ -53,7 +53,7 @@ impl Permutation {
     fn once(&self, value: u64) -> u64 {
         let (mask_left, mask_right) = ((1u64 << self.bits_left) - 1, (1u64 << self.bits_right) - 1);
         let (mut left, mut right) = (value >> self.bits_right, value & mask_right);
-        for pair in self.keys.chunks_exact(2) {
+        for pair in self.keys.as_chunks::<2>().0 {
             left ^= mix(right ^ pair[0]) & mask_left;
             right ^= mix(left ^ pair[1]) & mask_right;
         }

@@ -48,7 +48,7 @@ fn pairs<'a>(args: Args<'a>, name: &str) -> Result<Vec<Pair<'a>>, CommandError> 
     }
     check_pairs(args.from(2))?;
     let words: Vec<&[u8]> = args.from(2).iter().collect();
-    Ok(words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())
+    Ok(words.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])).collect())
 }
 
 fn set(db: &mut Db<'_>, args: Args<'_>, name: &str) -> Result<i64, CommandError> {

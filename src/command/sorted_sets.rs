@@ -74,7 +74,7 @@ impl Rules {
 
     /// The score that a member gets; none: it stays as it is.
     fn score(&self, had: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
-        let Some(had) = had else { return Ok(Some(score).filter(|_| !self.only_old)) };
+        let Some(had) = had else { return Ok((!self.only_old).then_some(score)) };
         if self.only_new {
             return Ok(None);
         }

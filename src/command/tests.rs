@@ -331,7 +331,7 @@ fn hashes_hold_what_a_map_holds_at_any_size() {
                 .run(step, |db| {
                     let mut hash = Members::hash(db, b"h")?;
                     let had = if removes { hash.remove(db, &field)? } else { hash.put(db, &field, &value)? };
-                    assert_eq!(hash.get(db, &field)?.as_ref(), Some(&value).filter(|_| !removes), "seen at once");
+                    assert_eq!(hash.get(db, &field)?.as_ref(), (!removes).then_some(&value), "seen at once");
                     hash.save(db, b"h")?;
                     Ok(had)
                 })

@@ -170,7 +170,7 @@ fn address(text: &str) -> Result<HostPort, String> {
     let numeric = spelled.parse::<SocketAddr>().ok().map(HostPort::from);
     let named = || {
         let (host, port) = spelled.rsplit_once(':')?;
-        Some(HostPort { host: host.to_ascii_lowercase(), port: port.parse().ok()? }).filter(|_| is_name(host))
+        is_name(host).then_some(HostPort { host: host.to_ascii_lowercase(), port: port.parse().ok()? })
     };
     let parsed = numeric.or_else(named).filter(|at| at.port != 0 && at.ip().is_none_or(|ip: IpAddr| !ip.is_unspecified()));
     parsed.ok_or_else(|| format!("`{text}` is no address to call; write 10.0.0.1:7400 or db1.example.net:7400, a host and a port"))

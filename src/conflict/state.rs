@@ -244,7 +244,7 @@ impl State {
         match latest_older_ms {
             WallMs::MAX => {}
             at_ms if at_ms <= now_ms => expiry.expired_ms = expiry.expired_ms.max(at_ms.min(reset_ms)),
-            at_ms => expiry.older = Some(OlderDeadline { at_ms, reset_ms }).filter(|_| reset_ms > expiry.expired_ms),
+            at_ms => expiry.older = (reset_ms > expiry.expired_ms).then_some(OlderDeadline { at_ms, reset_ms }),
         }
         expiry
     }

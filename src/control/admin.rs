@@ -15,7 +15,6 @@ use hyper::{Method, Request, Response, StatusCode, server::conn::http1, service:
 use ringkv_io::SocketAddr;
 use ringkv_io::net::tls::{NodeTls, PLAIN_REFUSED};
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -57,7 +56,7 @@ where
             () if OPEN_PATHS.contains(&request.uri().path()) => answer(&request, source.as_ref(), Sight::Figures),
             () => sight_of(&request, from, source.as_ref()).map_or_else(ask_for_login, |sight| answer(&request, source.as_ref(), sight)),
         };
-        async move { Ok::<_, Infallible>(response) }
+        async move { Ok::<_, !>(response) }
     });
     let mut builder = http1::Builder::new();
     builder.max_buf_size(HEAD_BYTES_MAX).max_headers(FIELDS_MAX).half_close(true);

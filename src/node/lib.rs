@@ -280,7 +280,7 @@ fn engine_config(config: &Config, node: Option<u64>) -> EngineConfig {
     EngineConfig {
         cache_bytes: usual.cache_bytes.saturating_sub(resident::queue_bytes(cores) / cores),
         // In a cluster others may still bring what is older: there the dead are forgotten by floors alone (rules G1 to G6).
-        forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| node.is_none()),
+        forget_after_ms: node.is_none().then_some(FORGET_AFTER_MS),
         begun_is_over_ms: node.map(|_| BEGUN_IS_OVER_MS),
         doubts_wall_clock: node.is_some(),
         care: Some(Arc::default()),

@@ -377,7 +377,7 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
         // taken over. Where another node was faster, the next look sees what there is to do.
         let still = |ours: &Topology| -> Vec<u32> { moves.iter().filter(|of| is_under_way(ours, of)).map(|of| of.vnode).collect() };
         let done = |ours: &Topology| {
-            let change = Some(Change::MoveDone { vnodes: still(ours) }).filter(|_| !still(ours).is_empty());
+            let change = (!still(ours).is_empty()).then_some(Change::MoveDone { vnodes: still(ours) });
             // A node that has fallen since may now be missed where another one leaves.
             change.iter().try_for_each(|change| cluster.check_majorities(ours, change))?;
             Ok(change)
@@ -479,7 +479,7 @@ async fn keep_raising(cluster: &Rc<Cluster>) {
 async fn raise_version(cluster: &Rc<Cluster>) {
     let known = |ours: &Topology| cluster.version_of_all(ours.nodes().iter().map(|node| node.spec.id));
     let version = known(&cluster.topology());
-    let raise = |ours: &Topology| Some(Change::Raise { version }).filter(|_| known(ours) >= version && version > ours.version());
+    let raise = |ours: &Topology| (known(ours) >= version && version > ours.version()).then_some(Change::Raise { version });
     let is_mine = || steward(&cluster.topology(), |node| cluster.is_alive(node)) == Some(cluster.me);
     if raise(&cluster.topology()).is_none() || !cluster.topology().is_founded() || !is_mine() {
         return;

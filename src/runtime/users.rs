@@ -13,7 +13,6 @@ use ringkv_base::time::WallMs;
 use ringkv_io::SocketAddr;
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -108,7 +107,7 @@ impl Users {
     pub fn edit(&self, file: Option<&str>, edit: impl FnOnce(&mut UserTable)) {
         let Ok(()) = self.change(file, |table| {
             edit(table);
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         });
     }
 

@@ -84,7 +84,7 @@ pub(crate) async fn adopt_databases(cluster: &Cluster, bridge: &DatabasesBridge,
 /// Whether this core has a live key there.
 async fn has_keys(cluster: &Cluster, namespace: u32, vnode: u32) -> Result<bool, EngineError> {
     let first = u64::from(vnode) << (64 - cluster.node.vnodes.trailing_zeros());
-    let mut from = Some(first).filter(|_| cluster.node.store.owner(vnode) == cluster.core());
+    let mut from = (cluster.node.store.owner(vnode) == cluster.core()).then_some(first);
     while let Some(token) = from {
         let (heads, next) = cluster.engine.scan_heads(namespace, vnode, token, 256, cluster.io.wall_ms()).await?;
         if !heads.is_empty() {

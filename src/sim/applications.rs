@@ -24,7 +24,6 @@ use ringkv_io::sim::{Faults, MachineId};
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::call::TTL_COVERS_ALL;
 use ringkv_wire::command::{MultiPut, PutItem, WriteOptions};
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -46,7 +45,7 @@ pub struct Applications {
 }
 
 impl Kind for Applications {
-    type Planted = Infallible;
+    type Planted = !;
 
     const FLAGS: &'static str = " --clients";
     const WHAT: &'static str = " of clients";
@@ -54,12 +53,12 @@ impl Kind for Applications {
     const COMMANDS: u64 = 2_400;
     const CRASHES_MIN: u64 = 0;
     const COUNTS: &'static [(&'static str, u64)] = &[];
-    const PLANTED: &'static [Infallible] = &[];
+    const PLANTED: &'static [!] = &[];
     const FAULTS: Applications = Applications { pauses: true, cancels: true, strangers: true };
     const SWITCHES: &'static [Switch<Applications>] =
         &[("strangers", |set| set.strangers = false), ("cancels", |set| set.cancels = false), ("pauses", |set| set.pauses = false)];
 
-    fn name(planted: Infallible) -> &'static str {
+    fn name(planted: !) -> &'static str {
         match planted {}
     }
 

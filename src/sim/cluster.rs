@@ -752,7 +752,7 @@ impl Run {
         // Nobody starts a node before its disk is in order again.
         self.cure(node);
         self.nodes[node].life = None;
-        self.nodes[node].back_at = Some(self.world.now().plus(away)).filter(|_| !self.nodes[node].is_dead);
+        self.nodes[node].back_at = (!self.nodes[node].is_dead).then_some(self.world.now().plus(away));
         self.befall_folder(node);
         if self.nodes.iter().all(|node| node.life.is_none()) {
             self.happened("all nodes down");

@@ -33,7 +33,6 @@ use ringkv_base::prng::Prng;
 use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::memory::ledger::HeapLedger;
 use ringkv_io::sim::{Faults, World};
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -66,7 +65,7 @@ const CUT: &str = "client disconnected";
 pub struct Crowds([bool; CLIENTS.len()]);
 
 impl Kind for Crowds {
-    type Planted = Infallible;
+    type Planted = !;
 
     const FLAGS: &'static str = " --crowds";
     const WHAT: &'static str = " with crowds";
@@ -74,7 +73,7 @@ impl Kind for Crowds {
     const COMMANDS: u64 = 3_000;
     const CRASHES_MIN: u64 = 0;
     const COUNTS: &'static [(&'static str, u64)] = &[(CROWD, 100), (HEAP, 1)];
-    const PLANTED: &'static [Infallible] = &[];
+    const PLANTED: &'static [!] = &[];
     const FAULTS: Crowds = Crowds([true; CLIENTS.len()]);
     const SWITCHES: &'static [Switch<Crowds>] = &[
         ("reconnecting", |set| set.0[Habit::Reconnecting as usize] = false),
@@ -88,7 +87,7 @@ impl Kind for Crowds {
         ("slow-reader", |set| set.0[Habit::SlowReader as usize] = false),
     ];
 
-    fn name(planted: Infallible) -> &'static str {
+    fn name(planted: !) -> &'static str {
         match planted {}
     }
 

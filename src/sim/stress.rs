@@ -135,7 +135,7 @@ impl Crowd {
         shared.answered.set(u32::MAX.into());
     }
 
-    async fn work(&self, io: &Io, client: &mut Client, shared: &workload::Shared) -> Result<std::convert::Infallible, String> {
+    async fn work(&self, io: &Io, client: &mut Client, shared: &workload::Shared) -> Result<!, String> {
         while !self.feed.is_ready() {
             io.sleep(Duration::from_millis(20)).await;
         }

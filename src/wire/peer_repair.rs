@@ -596,7 +596,7 @@ pub fn examples() -> Vec<RepairMessage> {
     let refusals = [NoPart::Epoch { ours: 8 }, NoPart::Behind, NoPart::TooNew, NoPart::NoSession].map(ForgetBody::Refused);
     let bodies = [ForgetBody::Fence, ForgetBody::Fenced, ForgetBody::Floor, ForgetBody::Floored].into_iter().chain(refusals);
     let ask = |(at, question)| {
-        let session = Some(session).filter(|_| at % 2 == 1);
+        let session = (at % 2 == 1).then_some(session);
         RepairMessage::Ask(Ask { scope, session, exchange: 11, turn: at, question })
     };
     let mut all: Vec<RepairMessage> = (0..).zip(questions).map(ask).collect();

@@ -127,7 +127,7 @@ fn messages_of_both_sorts_lie_in_one_write_and_a_changed_bit_is_seen() {
     let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
     let frames: Vec<_> = reader.feed(&stream).map(|frame| frame.expect("whole frames")).collect();
     assert_eq!(frames.len(), 2 * examples().len());
-    for (pair, message) in frames.chunks_exact(2).zip(examples()) {
+    for (pair, message) in frames.as_chunks::<2>().0.iter().zip(examples()) {
         assert_eq!((pair[0].id, decode_any(&pair[0])), (42, Ok((HEAD, AnyMessage::Repair(message)))));
         assert_eq!((pair[1].id, decode_any(&pair[1])), (43, Ok((HEAD, AnyMessage::Plain(Message::AskClock)))));
         assert!(decode(&pair[0]).is_err(), "no plain message");

@@ -56,7 +56,7 @@ fn garbage(prng: &mut Prng, group: &Group<Batch>) -> (NodeId, Message<Batch>) {
     let (at, other) = (id(), id());
     let members = Rc::new(Members::new(at.term, &[at.index % 7, 2][..(other.index % 3) as usize]));
     let data = if other.term % 2 == 0 { Data::Batch(other.index) } else { Data::Members(members.clone()) };
-    let entry = Some(Entry { term: other.term, data }).filter(|_| at.index % 2 == 0);
+    let entry = (at.index % 2 == 0).then_some(Entry { term: other.term, data });
     let body = match prng.below(13) {
         0 => Body::RequestPreVote { last: at },
         1 => Body::PreVote,

@@ -135,7 +135,7 @@ pub(crate) fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         }
     }
     let mut event = None;
-    for pair in words.chunks_exact(2) {
+    for pair in words.as_chunks::<2>().0 {
         match asked.time {
             Time::Word => drop(hash.change(db, pair[0], pair[1])?),
             _ => drop(hash.put(db, pair[0], pair[1])?),

@@ -223,7 +223,7 @@ pub(crate) fn merge(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     let key = &args[1];
     let Some(mut document) = Document::open(db, key)? else {
         let head = text_head(db, &args[3])?;
-        store(db, key, None, Some(head).filter(|_| is_root(&args[2])).ok_or(NOT_AT_ROOT)?)?;
+        store(db, key, None, is_root(&args[2]).then_some(head).ok_or(NOT_AT_ROOT)?)?;
         notify(db, "json.merge", key);
         out.ok();
         return Ok(());

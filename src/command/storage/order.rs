@@ -50,7 +50,7 @@ impl Row {
     /// From what stands behind a tree. A program that knows no order has left it out.
     pub(crate) fn decode(bytes: &[u8]) -> Row {
         match bytes.split_first() {
-            Some((&LISTED, marks)) => Row::Listed(marks.chunks_exact(2).map(|mark| u16::from_le_bytes([mark[0], mark[1]])).collect()),
+            Some((&LISTED, marks)) => Row::Listed(marks.as_chunks::<2>().0.iter().map(|&mark| u16::from_le_bytes(mark)).collect()),
             Some((&NUMBERS, _)) => Row::Numbers,
             _ => Row::Free,
         }

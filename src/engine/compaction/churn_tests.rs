@@ -92,7 +92,7 @@ impl Churn {
     async fn scan(&self, mut prng: Prng) -> Result<(), EngineError> {
         while !self.is_over.get() {
             let (from, now_ms) = (self.key(prng.below(KEYS)), self.io.wall_ms());
-            let after = Some(from.key).filter(|_| !prng.one_in(3));
+            let after = (!prng.one_in(3)).then_some(from.key);
             if prng.one_in(2) {
                 self.engine.scan(1, VNODE, after, (1_000, true), now_ms).await?;
             } else {

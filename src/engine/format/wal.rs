@@ -189,7 +189,8 @@ pub fn fill_group(blocks: &mut [u8], payload: &[u8], head: &GroupHead, seed: Seg
 /// The same for some blocks of the group, from its block `first` on.
 pub fn fill_blocks(blocks: &mut [u8], first: usize, payload: &[u8], head: &GroupHead, seed: SegmentSeed, start: u32) {
     assert_eq!(blocks_of(payload.len()), head.blocks as usize);
-    for (block, (index, part)) in blocks.chunks_exact_mut(BLOCK_BYTES).zip(payload.chunks(WAL_BLOCK_PAYLOAD_BYTES).enumerate().skip(first))
+    for (block, (index, part)) in
+        blocks.as_chunks_mut::<BLOCK_BYTES>().0.iter_mut().zip(payload.chunks(WAL_BLOCK_PAYLOAD_BYTES).enumerate().skip(first))
     {
         block[..WAL_BLOCK_HEADER_BYTES].fill(0);
         block[WAL_BLOCK_HEADER_BYTES + part.len()..].fill(0);

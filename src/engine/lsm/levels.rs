@@ -524,7 +524,7 @@ mod tests {
             };
             let ends: BTreeSet<Vec<u8>> = (0..12).map(|_| draw(4)).collect();
             let ends: Vec<&[u8]> = ends.iter().map(Vec::as_slice).collect();
-            let tables = ends.chunks_exact(2).enumerate().map(|(n, ends)| {
+            let tables = ends.as_chunks::<2>().0.iter().enumerate().map(|(n, ends)| {
                 let id = TableId { shard: 0, number: n as u64 };
                 let record = TableRecord { id, first: ends[0].to_vec(), last: ends[1].to_vec(), ..TableRecord::default() };
                 TableRef::new(record, Rc::new(()), TableFile::new(Path::new("t"), id))

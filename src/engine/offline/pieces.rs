@@ -66,7 +66,7 @@ pub(crate) async fn segment_blocks(io: &Io, path: &Path, seed: SegmentSeed) -> R
             seen.push(Seen::Damaged);
             continue;
         };
-        for block in buf.chunks_exact(BLOCK_BYTES) {
+        for block in buf.as_chunks::<BLOCK_BYTES>().0 {
             let number = seen.len() as u32;
             seen.push(match parse_block(block, seed, number) {
                 _ if number == 0 => Seen::Zero,

@@ -330,7 +330,7 @@ mod tests {
             assert_eq!((engine.incarnation(gone), engine.taken_over()), (7, vec![(gone, 7)]));
             engine.compact_all().await.unwrap();
             for number in 0..200 {
-                let wanted = if number == 0 { Some(&b"new"[..]) } else { Some(&b"old"[..]).filter(|_| key(number).1 != gone) };
+                let wanted = if number == 0 { Some(&b"new"[..]) } else { (key(number).1 != gone).then_some(&b"old"[..]) };
                 assert_eq!(get(&engine, number).await.as_deref(), wanted, "key {number}");
             }
             engine.void_vnodes(&(0..16).collect::<Vec<_>>(), |_, _| true, 9).await.unwrap();

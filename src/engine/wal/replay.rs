@@ -214,7 +214,7 @@ async fn scan(io: &Io, file: &File, path: &Path, blocks: u32, number: u64, ident
     let mut offset = 0;
     while offset < bytes {
         let buf = io.read(file, offset, READ_BYTES.min((bytes - offset) as usize)).await?;
-        for block in buf.chunks_exact(BLOCK_BYTES) {
+        for block in buf.as_chunks::<BLOCK_BYTES>().0 {
             let number_in = seen.len() as u32;
             if number_in == 0 {
                 check_segment_header(block, identity, number).map_err(|bad| match bad {

@@ -79,7 +79,7 @@ impl Io {
     pub fn try_permit(&self, bytes: u64, urgency: Urgency) -> Option<Permit> {
         let budget = &self.inner.wakers.disk;
         let join = |position| (budget.ahead_of(position) < urgency.ahead_bytes_max()).then_some(position + bytes);
-        budget.asked.fetch_update(Ordering::Relaxed, Ordering::Relaxed, join).ok()?;
+        budget.asked.try_update(Ordering::Relaxed, Ordering::Relaxed, join).ok()?;
         Some(Permit { budget: budget.clone(), bytes })
     }
 

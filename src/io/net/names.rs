@@ -14,7 +14,7 @@ struct Asking;
 
 impl Asking {
     fn begin() -> Option<Asking> {
-        let begun = ASKING.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |asking| (asking < ASKING_MAX).then_some(asking + 1));
+        let begun = ASKING.try_update(Ordering::Relaxed, Ordering::Relaxed, |asking| (asking < ASKING_MAX).then_some(asking + 1));
         begun.is_ok().then_some(Asking)
     }
 }

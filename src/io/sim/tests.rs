@@ -620,7 +620,7 @@ fn life(seed: u64) -> (u64, Vec<String>) {
         let task = io.clone();
         io.spawn(Class::Background, async move {
             let Ok(file) = task.open(Path::new(&format!("/wal{round}")), OpenHow::Create).await else { return };
-            for block in 0.. {
+            for block in 0..u64::MAX {
                 let _ = put(&task, &file, block % 50, 1, block as u8, block % 3 == 0).await;
             }
         });

@@ -52,7 +52,7 @@ impl DatabasePart {
     async fn neighbours_of(&self, place: u64) -> Result<Vec<Head>, EngineError> {
         let (mut found, mut limit) = (Vec::new(), NEIGHBOURS);
         for places in [place..PLACES, 0..place] {
-            let mut next = Some(places.start).filter(|_| !places.is_empty() && found.len() < NEIGHBOURS);
+            let mut next = (!places.is_empty() && found.len() < NEIGHBOURS).then_some(places.start);
             while let Some(from) = next {
                 let (heads, behind) = self.keys_within(from..places.end, limit).await?;
                 found.extend(heads.into_iter().take(NEIGHBOURS - found.len()));

@@ -104,7 +104,7 @@ impl Merging {
             *has_work = !tidy::plan(&open.state.borrow(), from, version, self.now_ms() + CLEAN_MS, None).0.is_empty();
             return next;
         }
-        let ranges: Vec<_> = rewrites.iter().map(|rewrite| rewrite.range.clone()).chain([0..=0]).collect();
+        let ranges: Vec<_> = rewrites.iter().map(|rewrite| rewrite.range.clone()).chain(std::iter::once(0..=0)).collect();
         let sums = || ranges.iter().map(|range| open.state.borrow().sum(range)).collect::<Vec<_>>();
         let (planned, mut same) = (sums(), vec![true; ranges.len()]);
         let above = version.hlc() | if ties.is_some() { KNOWS_LINK } else { 0 };

@@ -7,7 +7,6 @@ use crate::blocking::serve::serve_ready;
 use crate::blocking::wait::Waiter;
 use ringkv_command::streams::Reading;
 use ringkv_keyspace::database::DatabasePart;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ const PERIOD_MS: u64 = 100;
 const CROSSING_PERIOD_MS_MAX: u64 = 1000;
 
 /// Runs beside the wait of any client, and does nothing unless it claims. A client has a ticket if its keys lie in several partitions.
-pub(crate) async fn keep_claiming(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter, ticket: Option<&Ticket>) -> Infallible {
+pub(crate) async fn keep_claiming(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter, ticket: Option<&Ticket>) -> ! {
     let (args, io, lines) = (waiter.args.args(), &redis.common.io, redis.partition.waiters.of(database.index));
     let claim = if args.is(0, "xreadgroup") { Reading::parse(args).ok().and_then(|it| it.claim_ms.zip(it.group)) } else { None };
-    let Some((claim_ms, (group, _))) = claim else { return std::future::pending().await };
+    let Some((claim_ms, (group, _))) = claim else { std::future::pending::<!>().await };
     let period_ms = if ticket.is_some() { (claim_ms / 10).clamp(PERIOD_MS, CROSSING_PERIOD_MS_MAX) } else { PERIOD_MS };
     let has_pending = |queue: &Rc<Queue>| queue.summary.borrow().as_ref().and_then(|it| it.0.group(group)).is_some_and(|it| it.pending > 0);
     loop {

@@ -58,7 +58,7 @@ fn undo(action: Action, args: Args<'_>, answer: &[u8]) -> Option<(Command, Owned
         }
         Action::Bzpop => {
             begin(&[b"add", key, b"nx"]);
-            for pair in taken.chunks_exact(2) {
+            for pair in taken.as_chunks::<2>().0 {
                 words.push(pair[1]);
                 words.push(pair[0]);
             }

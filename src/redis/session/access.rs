@@ -123,7 +123,7 @@ impl Access {
         let context = if is_in_transaction { "multi" } else { "toplevel" };
         self.with_acl_request(row, args, |acl_request| {
             let denial = self.grant().check(acl_request).err().unwrap_or(Denial::Command);
-            let from = Some(self.client.about.borrow().address).filter(|_| self.client.job.is_none());
+            let from = self.client.job.is_none().then_some(self.client.about.borrow().address);
             let why = self.grant().deny(acl_request, denial, Asker { context, client: &self.line_for_log(), from, operation: None });
             format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
         })

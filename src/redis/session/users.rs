@@ -106,7 +106,7 @@ fn show_users(responder: &mut Responder, access: &Access, row: &CommandSpec, arg
     let shown = |user: &User| {
         let mut user = user.clone();
         if let Some(password) = redis.common.node.redis().password.as_ref().filter(|_| user.name == b"default") {
-            user.hashes.extend(Some(hash_of(password)).filter(|_| !user.has_password(password)));
+            user.hashes.extend((!user.has_password(password)).then_some(hash_of(password)));
             user.takes_any_password = false;
         }
         user

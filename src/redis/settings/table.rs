@@ -227,7 +227,7 @@ fn output_limits(before: &str, text: &str) -> Result<String, Refusal> {
 
 fn limits_of(text: &str) -> Result<OutputLimits, Refusal> {
     let (mut limits, words) = (OutputLimits::default(), text.split_whitespace().collect::<Vec<_>>());
-    for group in words.chunks_exact(4) {
+    for group in words.as_chunks::<4>().0 {
         let limit = match group[0].to_ascii_lowercase().as_str() {
             "normal" => &mut limits.normal,
             "slave" | "replica" => &mut limits.replica,

@@ -304,7 +304,7 @@ impl SimClient {
             94..95 => write(Effect::Expire { ttl_ms: 0 }, Step::Expire { ttl_ms: 0 }),
             _ => {
                 let first = key / BATCH_KEYS * BATCH_KEYS;
-                let batch = Some(prng.next_u64()).filter(|_| !in_cluster);
+                let batch = (!in_cluster).then_some(prng.next_u64());
                 let mut keys: Vec<u32> = (first..(first + BATCH_KEYS).min(self.shared.keys)).collect();
                 if in_cluster {
                     // Over vnodes, cores and replicas as they come: nothing but each key is atomic there.

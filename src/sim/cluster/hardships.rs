@@ -174,7 +174,7 @@ impl Run {
                     0 => Command::Delete(Delete { key, condition, write }),
                     _ => Command::Put(Put { key, value, ttl_ms: 0, condition, write }),
                 };
-                written.push((number, Some(quiet.insist(namespace, command).await?).filter(|_| bytes > 0)));
+                written.push((number, (bytes > 0).then_some(quiet.insist(namespace, command).await?)));
             }
             Ok(written)
         })?;

@@ -27,7 +27,7 @@ impl Writer {
         writer.last_written.set(run.world.now());
         let seen = writer.clone();
         drop(watcher.io.clone().spawn(Class::Foreground, async move {
-            for number in 0_u64.. {
+            for number in 0..u64::MAX {
                 let value: String = (0..60).map(|_| format!("{:016x}", watcher.io.random_u64())).collect();
                 match ask_once(&watcher, format!("set k{number} {value}\r\n")).await {
                     Some(answer) if answer == b"+OK\r\n" => {

@@ -97,7 +97,7 @@ pub(crate) fn elements(kind: Kind, reply: Reply) -> Result<Words, String> {
     }
     if kind == Kind::SortedSet {
         // Servers answer with member and score, and are told score and member.
-        words.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+        words.as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.swap(0, 1));
     }
     Ok(words)
 }

@@ -37,7 +37,7 @@ struct Group {
 /// A value from an answer of names and values.
 fn value<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     let Reply::Array(words) = reply else { return None };
-    words.chunks_exact(2).find_map(|pair| matches!(&pair[0], Reply::Bulk(found) if found == name.as_bytes()).then_some(&pair[1]))
+    words.as_chunks::<2>().0.iter().find_map(|pair| matches!(&pair[0], Reply::Bulk(found) if found == name.as_bytes()).then_some(&pair[1]))
 }
 
 pub(super) fn text(reply: &Reply, name: &str) -> Option<Vec<u8>> {
