@@ -4,8 +4,6 @@ All servers share one CPU, and sync each write. Redis does not wait for its repl
 replies. A figure is the median over the three nodes.
 """
 
-from __future__ import annotations
-
 import random
 import statistics
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Parts of the row `groups` of scripts/bench.sh: what a backup and a restore cost on three nodes."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

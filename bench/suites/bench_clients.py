@@ -3,8 +3,6 @@
 Each client knows one address, and has its default settings. A figure of `routing` is the worse one of the blocking and the async client.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import statistics

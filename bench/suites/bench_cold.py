@@ -4,8 +4,6 @@
 `cold-compression` compares a lone node with and without compression. `cold-logs` measures the disk that little data takes.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import statistics

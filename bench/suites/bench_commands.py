@@ -3,8 +3,6 @@
 Both servers write their log in the background. One connection sends four uses at a time. RINGKV_COMMANDS may name some commands.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

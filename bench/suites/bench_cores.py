@@ -3,8 +3,6 @@
 Packets and bytes are counted on loopback, so nothing else should use it meanwhile.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -3,8 +3,6 @@
 All servers share one CPU, and this program has the other. Each scenario gets new servers and a time limit. Crowds connect to all nodes.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import signal

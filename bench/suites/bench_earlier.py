@@ -4,8 +4,6 @@
 many short turns, and each ratio has its standard error.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import statistics

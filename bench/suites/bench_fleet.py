@@ -1,7 +1,5 @@
 """The row `fleet` of scripts/bench.sh: the balance of 20 nodes, the p99 at half load, and the costs for docs/operations/sizing.md."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ Database 0 is spread and database 1 is not. All nodes share one CPU, and the loa
 cluster client sends each command to its slot's master.
 """
 
-from __future__ import annotations
-
 import signal
 import statistics
 import time

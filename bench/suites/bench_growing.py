@@ -4,8 +4,6 @@ tuning.md promises that it stays within `--memory` plus 64 MiB. Each type gets a
 one, so that what is kept for each element counts; a sorted set gets its order in memory then, and outgrows that. The others are long.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

@@ -7,8 +7,6 @@ sets and sorted sets of 10 elements. Redis and the node run on one CPU, the impo
 not fit into memory.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import threading

@@ -5,8 +5,6 @@ with. Timers count too, so a busy machine adds a few percent: compare only withi
 The profiles stay in the folder of the figures, for `callgrind_annotate`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ The node writes its log in the background. One connection sends 64 requests at a
 counts with its cheapest pass.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterable, Iterator

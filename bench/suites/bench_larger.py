@@ -4,8 +4,6 @@ Both get the same queues, boards, sets, streams and hashes, with elements of 100
 before it answers. Kvrocks also has the kernel's page cache, which holds all its files; a node reads past that cache.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial

@@ -3,8 +3,6 @@
 Both servers have each write on disk before they answer. They take turns, and each figure is the median of its server's passes.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from pathlib import Path

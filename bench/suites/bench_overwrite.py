@@ -4,8 +4,6 @@ Readers with connections of their own run beside each load. The writers send eve
 wakes for each request takes so much of a machine's CPU quota that 80 % of the closed loop's rate overloads the node.
 """
 
-from __future__ import annotations
-
 import subprocess
 
 from tests.harness.nodes import Node

@@ -3,8 +3,6 @@
 Each program takes a port and a database, and prints jobs a second.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 

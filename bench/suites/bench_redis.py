@@ -3,8 +3,6 @@
 The load is redis-benchmark on a CPU of its own. Each figure comes from several passes, in which both servers take turns.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import statistics

@@ -3,8 +3,6 @@
 The peer is Redis with two replicas and `appendfsync always`. It does not wait for its replicas here, so it promises less.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from functools import partial

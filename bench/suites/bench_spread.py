@@ -4,8 +4,6 @@ On a machine with two CPUs the load shares one of them with the node. CPU time i
 a larger machine gives.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The load is an open loop of 91 % gets and 9 % durable puts, with values of 1 KiB
 each point is the median of five passes. All passes have the same hot keys. `tail.svg` draws the gets' p99 against the rate.
 """
 
-from __future__ import annotations
-
 import math
 import mmap
 import os

@@ -1,7 +1,5 @@
 """The row `heal` of scripts/bench.sh: six nodes in three racks, with data on disk, find and mend flipped bits."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -5,8 +5,6 @@ keys, in an open loop. Bare servers do the same messages, reads and log writes a
 the peer for gets at `one`. It replicates asynchronously, so it has no quorum to compare.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -1,7 +1,5 @@
 """Draws the p99 against the rate for `bench_tail`, as SVG. Both axes are logarithmic."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from html import escape

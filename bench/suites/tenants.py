@@ -3,8 +3,6 @@
 The polite one sends the owner's mix at `quorum`, in an open loop. Passes with and without the flood take turns.
 """
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 

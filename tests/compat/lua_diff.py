@@ -4,8 +4,6 @@ The exit code is 1 if a result or an error message differs. Arguments that would
 drawn; `src/script/limit_tests.rs` has those.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 from collections.abc import Callable

@@ -63,7 +63,7 @@ def with_django(port: int) -> None:
 
 
 def main(_: object) -> None:
-    tools = install("memcached-clients", "pymemcache>=4,<5 django>=4.2,<6 pytest>=8,<10")
+    tools = install("memcached-clients", "pymemcache>=4,<5 django>=6.1,<7 pytest>=9,<10")
     node = Node("--memory", "64MiB", "--memcached-port", 0, "--redis-durability", "interval").ready()
     print(output("memccapable", "-h", node.host, "-p", node.memcached_port, "-t", 60))
     counts_with_cas(node.memcached_port)

@@ -3,8 +3,6 @@
 Needs chromium and chromedriver on PATH (Debian: chromium, chromium-driver). It ends with code 0 if the pages are right.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import json

@@ -5,8 +5,6 @@
 A test compares them with the command table and with docs/reference/redis.md, so it needs no server.
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

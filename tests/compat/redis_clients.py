@@ -1,7 +1,5 @@
 """What programs do with redis-py, in both versions of the protocol, and with ioredis."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import threading
@@ -11,7 +9,7 @@ from typing import Any
 from tests.harness.nodes import Node
 from tests.harness.processes import install, options, output, run_test
 
-LIBRARIES = ("redis-clients", "redis>=6,<9", "ioredis@5")
+LIBRARIES = ("redis-clients", "redis>=8,<9", "ioredis@6")
 
 
 def check(redis: Any, host: str, port: int, protocol: int) -> None:

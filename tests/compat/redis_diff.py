@@ -8,8 +8,6 @@ The exit code is 0 without a difference, 1 with one, and 2 if a server cannot be
 The commands come from tests/compat/redis_programs.py.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

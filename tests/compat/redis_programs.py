@@ -16,8 +16,6 @@ Every second seed gives its words and collections a shape: see tests/compat/redi
 Nothing depends on the clock to within a second: a deadline is long past, at least 100 s ahead, or in the year 2100.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Iterator

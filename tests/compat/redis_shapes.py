@@ -3,8 +3,6 @@
 The plain words of a seed keep its commands colliding. A shape turns each into a longer one, the same one each time.
 """
 
-from __future__ import annotations
-
 import random
 
 # Bounds of src/base/limits.rs, of the trees in src/command/, and of Redis's own short forms.

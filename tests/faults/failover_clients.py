@@ -4,8 +4,6 @@ Half of the clients count, with pipelines and transactions. The others wait in b
 fault. Half of each kind speak RESP3. The exit code is 1 if any client is disconnected or gets a wrong answer.
 """
 
-from __future__ import annotations
-
 import argparse
 import threading
 import time

@@ -7,8 +7,6 @@ In the end a follower misses 100 MB. `ringkv cluster can-stop` must hold the lea
 Then the leader is stopped without asking, to show what that costs.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

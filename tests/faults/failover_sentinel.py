@@ -7,8 +7,6 @@ The programs in sentinel_clients/ count up. They print `sent N` when a number is
 print `done N`. The exit code is 1 if an acknowledged number is lost, a program pauses for more than 3 s, or one could not be tried.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re
@@ -51,19 +49,19 @@ LIBRARIES = {
 MANIFEST = f"""[workspace]
 [package]
 name = "client"
-edition = "2021"
+edition = "2024"
 [[bin]]
 name = "client"
 path = "{SOURCES}/client.rs"
 [dependencies]
-redis = {{ version = "0.32", default-features = false, features = ["sentinel"] }}
+redis = {{ version = "1", default-features = false, features = ["sentinel"] }}
 [profile.dev]
 debug = false
 """
 
 
 def install_libraries(needs_rust: bool) -> None:
-    install(TOOLS.name, "redis>=6,<9 celery>=5.4,<6 packaging", "ioredis@5 redis@5 bullmq@5")
+    install(TOOLS.name, "redis>=8,<9 celery>=5.7,<6 packaging", "ioredis@6 redis@6 bullmq@6")
     if not needs_rust:
         return
     if not (manifest := TOOLS / "rust/Cargo.toml").exists():

@@ -5,8 +5,6 @@ not sent again. In the end every list must have each answered number once, in or
 node led, and those of the others.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import re

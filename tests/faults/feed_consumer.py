@@ -205,7 +205,7 @@ def check_failover(nodes: list[Node], kills_own_node: bool) -> None:
 
 
 def main(_: object) -> None:
-    install("feed-consumer", "redis>=6,<9")
+    install("feed-consumer", "redis>=8,<9")
     exec(re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/reference/feed.md").read_text())[0], MANUAL)
     with scope():
         node = Node("--memory", "256MiB", "--cores", ",".join(map(str, CPUS[:2])), *PORTS).ready()

@@ -4,8 +4,6 @@ In a cluster, clients check each value that they read while the nodes mend thems
 its loss, refuse those keys, and serve all others.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

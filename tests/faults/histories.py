@@ -5,8 +5,6 @@ are killed, stopped for longer than a lease and cut off from their peers, and th
 every answer.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import random

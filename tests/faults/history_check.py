@@ -6,8 +6,6 @@ invented one. A write without an answer never ends: it may take effect at any la
 The examples are tests: `python3 -m doctest tests/faults/history_check.py`.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import Counter, defaultdict

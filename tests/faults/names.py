@@ -3,8 +3,6 @@
 The nodes start before the names are known. Most machines list their own name as 127.0.1.1, as Debian does. Certificates have no addresses.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The operator's remedies for one namespace, on real nodes: other replicas under load, a backup of its own, and emptying it."""
 
-from __future__ import annotations
-
 import argparse
 import json
 

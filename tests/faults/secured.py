@@ -3,8 +3,6 @@
 It needs root, and runs in a network namespace of its own.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import socket

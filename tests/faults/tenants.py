@@ -4,8 +4,6 @@ A slow machine only makes a user use less. So the tests check that he never gets
 would last for days.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import select

@@ -1,7 +1,5 @@
 """What real nodes show to their operator: the modes of files, the log, errors of TLS, and metrics. Arguments select parts."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

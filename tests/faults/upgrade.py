@@ -7,8 +7,6 @@ end the replicas must be equal.
 A release before 0.1.15 cannot run beside this one. Then one node must refuse to start, and all are upgraded at once.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

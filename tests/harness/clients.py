@@ -18,7 +18,7 @@ def build(*words: object, cwd: Path = ROOT) -> None:
 
 def install_wheel(profile: str) -> None:
     """Builds the Python package with this profile of cargo, and installs its wheel for this process and its children."""
-    tools, wheels, site = install("maturin", "maturin>=1.9.4,<2"), new_path("wheels"), new_path("site")
+    tools, wheels, site = install("maturin", "maturin>=1.17,<2"), new_path("wheels"), new_path("site")
     # A lower priority lets the nodes of other tests keep their leaders.
     build("nice", "-n", 5, tools / "bin/maturin", "build", "--quiet", "--profile", profile, "--out", wheels, cwd=ROOT / "client/python")
     output(tools / "bin/pip", "install", "--no-index", "--target", site, *wheels.iterdir())

@@ -1,7 +1,5 @@
 """A client of the Redis protocol that keeps the bytes of each reply."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ in network and mount namespaces of its own.
 Needs root, and docker-compose, kubectl, kubernetes-validate (PyPI), haproxy, prometheus, promtool, redis-cli and ip on PATH.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,11 +1,9 @@
 """The blocking client and the asyncio client."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import Self, Unpack
 
 from ._database import AsyncDatabase, Database
 from ._errors import Error
@@ -15,9 +13,6 @@ from ._pipeline import AsyncPipeline, Pipeline
 from ._redis import checked_database
 from ._running import Awaiting, Blocking, Handle, Result, Results, command, nothing, scanning, unchanged
 from ._types import NEVER, Durability, Encodable, Entry, Items, Level, NamespaceInfo, Options, Page, Seconds, pairs, several
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 
 class BaseClient(Handle, KeyCommands):

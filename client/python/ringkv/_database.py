@@ -1,17 +1,12 @@
 """Handles on a database, or on the Redis data types of a namespace."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from ._native import Request
 from ._pipeline import AsyncDatabasePipeline, DatabasePipeline
 from ._redis import RedisCommands
 from ._running import Awaiting, Blocking, Handle, Results, scanning, unchanged
 from ._types import Encodable, Options
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 
 class BaseDatabase(Handle, RedisCommands):

@@ -1,15 +1,10 @@
 """The commands on one key of a namespace."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from ._native import Request, milliseconds
 from ._running import Result, Runner, command, nothing, unchanged
 from ._types import NEVER, Encodable, Entry, Options, Seconds, Siblings
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 
 class KeyCommands(Runner):

@@ -1,16 +1,11 @@
 """Pipelines and transactions: commands that are queued, and then sent together."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 
 from ._keys import KeyCommands
 from ._native import Request
 from ._redis import RedisCommands, checked_database
 from ._running import Handle, Queuing
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class Batch(Queuing):

@@ -1,18 +1,13 @@
 """The Redis commands that have a method. `call` runs all others."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from ._native import Request, milliseconds
-from ._running import Result, Runner, T, command, nothing, unchanged
+from ._running import Result, Runner, command, nothing, unchanged
 from ._types import NEVER, Encodable, Items, Options, Seconds, pairs, several
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 DATABASES = range(16)
 
@@ -38,7 +33,7 @@ class RedisCommands(Runner):
     # None is the namespace.
     _database: int | None
 
-    def _call(self, convert: Callable[[Any], T], options: Options, *words: Encodable) -> Result[T]:
+    def _call[T](self, convert: Callable[[Any], T], options: Options, *words: Encodable) -> Result[T]:
         return self._run(Request.call(self._database, words), convert, options)
 
     def _add(self, ttl: Seconds | None, options: Options, *words: Encodable) -> Result[int]:

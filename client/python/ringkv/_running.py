@@ -4,23 +4,14 @@ Each command is written once, as a method that passes a request and a conversion
 one of `Blocking`, `Awaiting` and `Queuing`. The decorator `command` tells type checkers what the method returns there.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Concatenate, Protocol, Self, Unpack, cast, overload
 
 from ._errors import Error
 from ._eventloop import current_mailbox
 from ._native import Request, Session
 from ._types import Options
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
-
-P = ParamSpec("P")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 
 def unchanged(reply: Any) -> Any:
@@ -31,23 +22,23 @@ def nothing(_: object) -> None:
     return None
 
 
-class Pending(Generic[T_co]):
+class Pending[T]:
     """The result of a queued command."""
 
     __slots__ = ("_convert", "_outcome")
 
-    def __init__(self, convert: Callable[[Any], T_co]) -> None:
+    def __init__(self, convert: Callable[[Any], T]) -> None:
         self._convert = convert
-        self._outcome: tuple[T_co | BaseException] | None = None
+        self._outcome: tuple[T | BaseException] | None = None
 
-    def _finish(self, reply: object) -> T_co | BaseException:
+    def _finish(self, reply: object) -> T | BaseException:
         try:
             self._outcome = (reply if isinstance(reply, BaseException) else self._convert(reply),)
         except Error as error:
             self._outcome = (error,)
         return self._outcome[0]
 
-    def result(self) -> T_co:
+    def result(self) -> T:
         """Returns the command's result, or raises its error. The pipeline must have been executed."""
         if self._outcome is None:
             raise RuntimeError("the pipeline has not been executed, or it failed as a whole")
@@ -56,16 +47,16 @@ class Pending(Generic[T_co]):
         return outcome
 
 
-class Result(Generic[T_co]):
+class Result[T]:
     """Stands for a value, a coroutine or a `Pending`, depending on the class."""
 
 
-class Results(Generic[T_co]):
+class Results[T]:
     """Stands for an iterator or an async iterator, depending on the class."""
 
 
 class Runner:
-    def _run(self, request: Request, convert: Callable[[Any], T], options: Options) -> Result[T]:
+    def _run[T](self, request: Request, convert: Callable[[Any], T], options: Options) -> Result[T]:
         raise NotImplementedError
 
 
@@ -82,7 +73,7 @@ class Handle(Runner):
             raise TypeError(f"unexpected keyword argument {min(unknown)!r}; the options are 'level' and 'timeout'")
         return cast(Options, {name: default if (given := options.get(name)) is None else given for name, default in self._defaults.items()})
 
-    def _pages(self, request: Request, convert: Callable[[Any], T], options: Options) -> Results[T]:
+    def _pages[T](self, request: Request, convert: Callable[[Any], T], options: Options) -> Results[T]:
         raise NotImplementedError
 
     def with_options(self, **options: Unpack[Options]) -> Self:
@@ -134,29 +125,29 @@ class Queuing(Runner):
         return pending
 
 
-class Command(Protocol[P, T_co]):
+class Command[**P, T](Protocol):
     @overload
-    def __get__(self, instance: Blocking, owner: object, /) -> Callable[P, T_co]: ...
+    def __get__(self, instance: Blocking, owner: object, /) -> Callable[P, T]: ...
     @overload
-    def __get__(self, instance: Awaiting, owner: object, /) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
+    def __get__(self, instance: Awaiting, owner: object, /) -> Callable[P, Coroutine[Any, Any, T]]: ...
     @overload
-    def __get__(self, instance: Queuing, owner: object, /) -> Callable[P, Pending[T_co]]: ...
-    @overload
-    def __get__(self, instance: None, owner: object, /) -> Callable[..., Any]: ...
-
-
-class Scan(Protocol[P, T_co]):
-    @overload
-    def __get__(self, instance: Blocking, owner: object, /) -> Callable[P, Iterator[T_co]]: ...
-    @overload
-    def __get__(self, instance: Awaiting, owner: object, /) -> Callable[P, AsyncIterator[T_co]]: ...
+    def __get__(self, instance: Queuing, owner: object, /) -> Callable[P, Pending[T]]: ...
     @overload
     def __get__(self, instance: None, owner: object, /) -> Callable[..., Any]: ...
 
 
-def command(method: Callable[Concatenate[Any, P], Result[T]]) -> Command[P, T]:
+class Scan[**P, T](Protocol):
+    @overload
+    def __get__(self, instance: Blocking, owner: object, /) -> Callable[P, Iterator[T]]: ...
+    @overload
+    def __get__(self, instance: Awaiting, owner: object, /) -> Callable[P, AsyncIterator[T]]: ...
+    @overload
+    def __get__(self, instance: None, owner: object, /) -> Callable[..., Any]: ...
+
+
+def command[**P, T](method: Callable[Concatenate[Any, P], Result[T]]) -> Command[P, T]:
     return cast("Command[P, T]", method)
 
 
-def scanning(method: Callable[Concatenate[Any, P], Results[T]]) -> Scan[P, T]:
+def scanning[**P, T](method: Callable[Concatenate[Any, P], Results[T]]) -> Scan[P, T]:
     return cast("Scan[P, T]", method)
