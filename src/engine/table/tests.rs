@@ -688,17 +688,18 @@ fn the_bytes_of_a_packed_block_are_read_for_ever() {
             bytes[range.start as usize..range.end as usize].iter().map(|b| format!("{b:02x}")).collect::<String>()
         };
         assert_eq!(hex(16..32), "01000000000000000000000000000000", "required and optional features");
-        // Another version of the packer may choose other matches: then this block must still be read, so it is kept here as it is.
-        let stored: Vec<u8> = (0..PACKED.len()).step_by(2).map(|at| u8::from_str_radix(&PACKED[at..at + 2], 16).unwrap()).collect();
-        let Ok(Stored::Packed(packed)) = unseal_block(&stored, table.header.salt, HEADER_BYTES as u64) else { panic!("as it was sealed") };
-        let mut content = Vec::new();
-        lz4::unpack(packed, &mut content).unwrap();
-        let (view, mut cursor) = (BlockView::new(&content).unwrap(), BlockCursor::default());
-        let first = cursor.advance(&view).unwrap().unwrap();
-        assert_eq!((&cursor.place, &content[first]), model.iter().map(|(place, cell)| (place, &cell[..])).next().unwrap());
-        assert_eq!(format!("{:016x}", hash64(&content)), PACKED_CONTENT, "hash of the unpacked content");
+        // Versions of the packer choose different matches. The block of an earlier one and today's must have the same content.
+        let earlier: Vec<u8> = (0..PACKED.len()).step_by(2).map(|at| u8::from_str_radix(&PACKED[at..at + 2], 16).unwrap()).collect();
         let block = table.locate(&[]).unwrap().unwrap();
-        assert_eq!(hex(block.offset..block.end()), PACKED, "the packer writes other bytes: no harm, take them over here");
+        for stored in [&earlier, &bytes[block.offset as usize..block.end() as usize]] {
+            let Ok(Stored::Packed(packed)) = unseal_block(stored, table.header.salt, HEADER_BYTES as u64) else { panic!("not packed") };
+            let mut content = Vec::new();
+            lz4::unpack(packed, &mut content).unwrap();
+            let (view, mut cursor) = (BlockView::new(&content).unwrap(), BlockCursor::default());
+            let first = cursor.advance(&view).unwrap().unwrap();
+            assert_eq!((&cursor.place, &content[first]), model.iter().map(|(place, cell)| (place, &cell[..])).next().unwrap());
+            assert_eq!(format!("{:016x}", hash64(&content)), PACKED_CONTENT, "hash of the unpacked content");
+        }
     });
 }
 
