@@ -3,7 +3,7 @@
 use crate::disk::recording::{Recorded, Recording};
 use crate::driver::Kind;
 use crate::driver::epoll::EpollDriver;
-use crate::driver::files::{Call, Lent, Outcome};
+use crate::driver::files::{Call, Lent, Outcome, undo_open};
 use crate::driver::op::{Done, Fd, Op, OpId, OpenHow, Parcel, Parcelled, cancelled};
 use crate::driver::sys::{self, c_path};
 use crate::memory::buffer::{Buf, Chunk};
@@ -403,7 +403,7 @@ impl EpollDriver {
     }
 
     fn opened(&mut self, raw: OwnedFd, name: &Path, how: OpenHow) -> io::Result<Fd> {
-        let fd = self.install(raw, Kind::File)?;
+        let fd = self.install(raw, Kind::File).inspect_err(|_| undo_open(name, how))?;
         if let Some(recording) = &self.recording {
             let recorded = recording.opened(name, how == OpenHow::Create);
             self.descriptor_mut(fd).recorded = recorded;

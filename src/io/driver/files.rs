@@ -144,6 +144,14 @@ pub(crate) fn open_flags(how: OpenHow, buffered: bool) -> i32 {
     mode | direct | libc::O_CLOEXEC
 }
 
+/// Removes the file that an open has just created, when the driver has no room for its descriptor. So the open can be tried again.
+pub(crate) fn undo_open(path: &Path, how: OpenHow) {
+    if how == OpenHow::Create {
+        // If this fails, the next try reports that the file exists.
+        let _ = std::fs::remove_file(path);
+    }
+}
+
 /// The entries of a folder, in order of names.
 pub(crate) fn list(path: &Path) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();

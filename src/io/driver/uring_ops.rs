@@ -6,7 +6,7 @@
 use crate::disk::private::{FILE_MODE, FOLDER_MODE};
 use crate::disk::recording::{Recorded, Recording};
 use crate::driver::Kind;
-use crate::driver::files::{PUNCH, list, open_flags};
+use crate::driver::files::{PUNCH, list, open_flags, undo_open};
 use crate::driver::op::{Done, Fd, Op, OpId, OpenHow, Parcel, Parcelled, cancelled};
 use crate::driver::sys::{self, RawAddress, c_path};
 use crate::driver::uring::{BUFFER_GROUP, SLAB_BUFFER, UringDriver};
@@ -392,7 +392,7 @@ impl UringDriver {
     }
 
     fn opened(&mut self, raw: OwnedFd, name: &Path, how: OpenHow) -> io::Result<Done> {
-        let fd = self.install(raw, Kind::File)?;
+        let fd = self.install(raw, Kind::File).inspect_err(|_| undo_open(name, how))?;
         if let Some(recording) = &self.recording {
             let recorded = recording.opened(name, how == OpenHow::Create);
             self.descriptor_mut(fd).recorded = recorded;
