@@ -96,7 +96,7 @@ fn sorted(reply: Reply, step: usize) -> Reply {
 fn pairs(reply: Reply) -> BTreeMap<Vec<u8>, Reply> {
     let Reply::Array(parts) = reply else { panic!("no map: {reply:?}") };
     let name = |part: &Reply| if let Reply::Bulk(name) = part { name.clone() } else { panic!("no name: {part:?}") };
-    parts.chunks_exact(2).map(|pair| (name(&pair[0]), pair[1].clone())).collect()
+    parts.as_chunks::<2>().0.iter().map(|pair| (name(&pair[0]), pair[1].clone())).collect()
 }
 
 /// A `redis-server` that ends with the test.

@@ -3,13 +3,13 @@
 use std::io::Write;
 
 /// Says that the calling test is skipped, and why. With `CI=true`, the test fails instead.
-pub fn skip(why: &str) {
+pub(crate) fn skip(why: &str) {
     assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "CI skips no test: {why}");
     say_skipped(why);
 }
 
 /// The same for a reason that no installation can remove. CI goes on, too.
-pub fn say_skipped(why: &str) {
+pub(crate) fn say_skipped(why: &str) {
     let thread = std::thread::current();
     // The test harness hides what `eprintln!` prints in a test that passes.
     let line = format!("\nSKIPPED {}: {why}\n", thread.name().unwrap_or("a test"));

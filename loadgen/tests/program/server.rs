@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// What the server does wrong, every so many requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     None,
     /// Acknowledges a write and drops it.
     LosesWrites,
@@ -43,18 +43,18 @@ pub enum Fault {
 }
 
 #[derive(Clone, Default)]
-pub struct Entry {
+pub(crate) struct Entry {
     value: Option<Vec<u8>>,
     before: Option<Vec<u8>>,
     deadline: Option<Instant>,
-    pub puts: u64,
+    pub(crate) puts: u64,
 }
 
-pub type Store = Arc<Mutex<HashMap<Vec<u8>, Entry>>>;
+pub(crate) type Store = Arc<Mutex<HashMap<Vec<u8>, Entry>>>;
 
-pub struct Server {
-    pub address: SocketAddr,
-    pub store: Store,
+pub(crate) struct Server {
+    pub(crate) address: SocketAddr,
+    pub(crate) store: Store,
     state: Arc<State>,
     listening: std::thread::JoinHandle<()>,
 }
@@ -73,12 +73,12 @@ struct State {
 }
 
 impl Server {
-    pub fn start(fault: Fault, cores: u16) -> Server {
+    pub(crate) fn start(fault: Fault, cores: u16) -> Server {
         Server::start_on("127.0.0.1:0".parse().unwrap(), fault, cores, Store::default())
     }
 
     /// On an address and a store that there were before.
-    pub fn start_on(address: SocketAddr, fault: Fault, cores: u16, store: Store) -> Server {
+    pub(crate) fn start_on(address: SocketAddr, fault: Fault, cores: u16, store: Store) -> Server {
         let listener = TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap();
         let (requests, stopped, streams) = (AtomicU64::new(0), AtomicBool::new(false), Mutex::default());
@@ -108,27 +108,27 @@ impl Server {
     }
 
     /// From now on its hello names these nodes.
-    pub fn join(&self, all: &[Server]) {
+    pub(crate) fn join(&self, all: &[Server]) {
         self.state.ring.set((self.address.port(), all.iter().map(|server| server.address.port()).collect())).unwrap();
     }
 
-    pub fn last_levels(&self) -> LevelsAsked {
+    pub(crate) fn last_levels(&self) -> LevelsAsked {
         *self.state.levels.lock().unwrap()
     }
 
     /// How many requests came, hellos not among them.
-    pub fn requests(&self) -> u64 {
+    pub(crate) fn requests(&self) -> u64 {
         self.state.requests.load(Ordering::SeqCst)
     }
 
     /// Waits until so many requests came.
-    pub fn wait_for(&self, requests: u64) {
+    pub(crate) fn wait_for(&self, requests: u64) {
         while self.requests() < requests {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.state.stop();
         // Wakes the listener, so that it lets go of the port.
         while !self.listening.is_finished() {

@@ -172,10 +172,11 @@ mod tests {
     #[test]
     fn only_commands_that_may_add_data_are_refused() {
         let adds = |line: &str| added_bytes(&Command::NamespaceCall { words: Vec::from_iter(line.split(' ').map(str::as_bytes)).into() });
-        for line in ["SET k v", "mset k v", "incr k", "sadd k m", "hset k f v", "rpush k v", "resolve k context v", "import k v", "MULTI 2"]
-        {
+        for line in ["SET k v", "mset k v", "incr k", "sadd k m", "hset k f v", "rpush k v", "resolve k context v", "import k v"] {
             assert!(adds(line).is_some(), "{line}");
         }
+        assert!(adds("MULTI 2 incr k 3 expire k 1").is_some());
+        assert_eq!([adds("MULTI 2 del k"), adds("eval script 0")], [None, None]);
         for line in
             ["get k", "del k", "srem k m", "hdel k f", "lpop k", "ltrim k 0 1", "expire k 1", "flushdb", "resolve k context", "stamp k"]
         {
