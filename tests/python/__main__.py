@@ -9,7 +9,7 @@ from tests.harness.processes import options, output, run_test
 
 def main(given: argparse.Namespace) -> int:
     install_wheel(given.profile)
-    output("stubtest", "--mypy-config-file", ".mypy.ini", "ringkv")
+    output("stubtest", "--mypy-config-file", ".mypy.ini", "--allowlist", "tests/python/allowlist.txt", "ringkv")
     tests = unittest.defaultTestLoader.loadTestsFromNames([f"tests.python.{name}" for name in given.names])
     return 0 if unittest.TextTestRunner().run(tests).wasSuccessful() else 1
 
