@@ -45,5 +45,5 @@
 set -euo pipefail
 case ${1:-} in --help | -h) sed -n '2,/^set -/s/^# \{0,1\}//p' "$0"; exit ;; esac
 cd "$(dirname "$0")/.."
-command -v python3 >/dev/null || { echo "bench.sh needs python3" >&2; exit 2; }
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' || { echo "bench.sh needs Python 3.15 as python3" >&2; exit 2; }
 exec python3 -B -m bench.suites.bench "$@"
