@@ -18,6 +18,10 @@ fn main() {
     std::process::exit(ringkv_sim::run(&ringkv_sim::SimRun::parse(), &mut print));
 }
 
+// A release build has no simulator, and cargo would report these as unused.
+#[cfg(not(debug_assertions))]
+use {ringkv_client as _, ringkv_control as _, ringkv_databases as _};
+
 #[cfg(not(debug_assertions))]
 fn main() {
     let _ = writeln!(std::io::stderr(), "a release build has no simulator; run `cargo sim`");
