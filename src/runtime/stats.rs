@@ -9,6 +9,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::folder::live_files::LiveFiles;
 use ringkv_peers::bridge::{group_at, name_of};
+use ringkv_wire::call;
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -103,6 +104,10 @@ impl Stats {
     fn took_turns(&self, kind: u16, counters: Option<&Counters>, since: Mono, now: Mono) {
         // An operator has asked for the wait until the end of a pause.
         let pause_end = self.pause_end.get();
+        // Another core or node may have held the request, and its pause may end before this one's. So the wait is unknown.
+        if now < pause_end && matches!(kind, REDIS | call::KIND) {
+            return;
+        }
         let time = now.since(if pause_end <= now { since.max(pause_end) } else { since });
         self.add_time(kind, counters, Latency::of_us(time.as_micros() as u64));
         self.longest.set(self.longest.get().max(time));
@@ -453,5 +458,25 @@ impl StatsRegistry {
             return Some(format!("writes are refused: {why}"));
         }
         self.stopped_threads().into_iter().map(|(_, why)| why).reduce(|all, why| format!("{all}; {why}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_is_no_latency_even_if_it_ends_earlier_on_another_core() {
+        let longest_ms = |kind, answered_ms: u64| {
+            let stats = Stats::default();
+            stats.pause_until(Mono(5_000_000_000));
+            stats.took(kind, None, Mono(0), Mono(answered_ms * 1_000_000));
+            stats.longest.get().as_millis()
+        };
+        for kind in [REDIS, call::KIND] {
+            assert_eq!([longest_ms(kind, 4_999), longest_ms(kind, 5_007)], [0, 7]);
+        }
+        let get = COMMANDS.iter().find(|row| row.name == "get").expect("a command").kind;
+        assert_eq!(longest_ms(get, 30), 30, "no pause holds a request to a namespace");
     }
 }

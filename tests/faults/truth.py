@@ -83,6 +83,7 @@ def dead_node() -> None:
         node.await_line(f"(?s){name} is down.*{name} is up again")
 
 
+@scope()
 def restore_without_a_node() -> None:
     """A database cannot be spread while a node is down. The restore says so, and brings the keys."""
     source, file = cluster(2, *SMALL)[0], new_path("backup")
