@@ -173,14 +173,17 @@ async fn compare_all(cluster: &Rc<Cluster>) {
         if cluster.engine.has_lost_in(pair.namespace, pair.vnode) {
             continue;
         }
-        let ended = match Comparison::new(cluster, pair) {
-            // The pause has paid for its first question.
-            Some(comparison) => Comparison { free_bytes: credit(CREDIT_EVERY, REPAIR_BYTES_A_SECOND), ..comparison }.run(resume).await,
+        // The pause has paid for its first question.
+        let comparison =
+            Comparison::new(cluster, pair).map(|it| Comparison { free_bytes: credit(CREDIT_EVERY, REPAIR_BYTES_A_SECOND), ..it });
+        let ended = match &comparison {
+            Some(comparison) => comparison.run(resume).await,
             None => Err(resume),
         };
         let mut plan = cluster.repair.plan.borrow_mut();
         match ended {
             Ok(differing) => plan.compared(cluster.io.now(), pair, differing),
+            Err(_) if comparison.is_some_and(|it| it.is_refused.get()) => plan.refused(pair),
             Err(resume) => {
                 let start = cluster.first_token(pair.vnode);
                 plan.cut_off(cluster.io.now(), pair, resume.filter(|token| *token > start));
@@ -200,6 +203,8 @@ pub(crate) struct Comparison<'a> {
     pub free_bytes: usize,
     /// Cells of the other that were refused here.
     pub refused: Cell<u64>,
+    /// The other has answered that it does not compare this vnode now.
+    pub is_refused: Cell<bool>,
 }
 
 impl<'a> Comparison<'a> {
@@ -208,7 +213,11 @@ impl<'a> Comparison<'a> {
         let topology = cluster.topology();
         let core = cluster.core_of_vnode(pair.peer, pair.vnode).filter(|_| !cluster.engine.has_lost_in(pair.namespace, pair.vnode))?;
         let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
-        Some(Comparison { cluster, scope, at: At { node: pair.peer, core }, work: Work::Repair, free_bytes: 0, refused: Cell::new(0) })
+        Some(Comparison::of(cluster, scope, At { node: pair.peer, core }))
+    }
+
+    pub(crate) fn of(cluster: &'a Rc<Cluster>, scope: Scope, at: At) -> Comparison<'a> {
+        Comparison { cluster, scope, at, work: Work::Repair, free_bytes: 0, refused: Cell::new(0), is_refused: Cell::new(false) }
     }
 
     /// To its end: how many places differed. Err: it was cut off, and is to be gone on with from there.
@@ -266,6 +275,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn is_over(&self, outcome: Outcome) {
+        self.is_refused.set(outcome == Outcome::Refused);
         if outcome == Outcome::Malformed {
             self.cluster.stats.malformed();
             let node = self.at.node;

@@ -34,6 +34,8 @@ struct Known {
     /// It has not been compared since this node started; and since the peer was away.
     is_unseen: bool,
     is_owed: bool,
+    /// The peer has refused it once, and it comes again in this round.
+    is_repeated: bool,
 }
 
 /// How far repair is behind, in the comparisons that a core or a node begins.
@@ -157,11 +159,21 @@ impl RepairPlan {
         if let Some(known) = self.pairs.get_mut(&pair) {
             // One that was resumed has not seen what its first tokens have missed since.
             let is_owed = known.is_owed && known.resume.is_some();
-            *known = Known { differing, resume: None, equal_at: now, is_unseen: false, is_owed };
+            *known = Known { differing, resume: None, equal_at: now, is_unseen: false, is_owed, is_repeated: false };
         }
     }
 
-    /// The peer did not answer, or refused: the pair comes again in this round, from `resume` on.
+    /// The peer refuses this pair, as while the vnode is damaged there. Its other pairs go on. This one comes once more in this round.
+    pub fn refused(&mut self, pair: Pair) {
+        if let Some(known) = self.pairs.get_mut(&pair) {
+            known.is_repeated = !known.is_repeated;
+            if known.is_repeated {
+                self.round.insert(0, pair);
+            }
+        }
+    }
+
+    /// The peer did not answer: the pair comes again in this round, from `resume` on.
     pub fn cut_off(&mut self, now: Mono, pair: Pair, resume: Option<Token>) {
         let away = self.away.entry(pair.peer).or_insert(Away { until: now, pause: PAUSE_MIN });
         away.until = now.plus(away.pause);
@@ -213,6 +225,17 @@ mod tests {
             assert_eq!(round, pairs());
         }
         assert!((0..9).all(|vnode| begins(1, 2, vnode) != begins(2, 1, vnode)));
+    }
+
+    #[test]
+    fn pairs_that_are_refused_hold_up_neither_their_peer_nor_the_round() {
+        let mut plan = RepairPlan::new(3);
+        plan.set_pairs(Mono(0), &(1..=1), pairs());
+        for _ in 0..3 * (40 + 10) {
+            let (pair, _) = plan.next(Mono(0)).unwrap();
+            if pair.vnode < 5 { plan.refused(pair) } else { plan.compared(Mono(0), pair, 0) }
+        }
+        assert_eq!((plan.rounds(), plan.round.len()), (3, 0));
     }
 
     #[test]

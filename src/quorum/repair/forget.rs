@@ -32,7 +32,6 @@ use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer;
 use ringkv_wire::peer::{Head, encode_repair};
 use ringkv_wire::peer_repair::RepairMessage;
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -260,8 +259,7 @@ impl<'a> Sitting<'a> {
         let (cluster, depth) = (self.cluster, self.depth()?);
         let (Scope { namespace, vnode, .. }, trees) = (self.plan.scope, &self.cluster.repair.trees);
         let session = Some(self.plan.session);
-        let (scope, at, refused) = (self.plan.scope, self.at(with)?, Cell::new(0));
-        let comparison = Comparison { cluster: self.cluster, scope, at, work: Work::Repair, free_bytes: 0, refused };
+        let comparison = Comparison::of(cluster, self.plan.scope, self.at(with)?);
         match effect {
             Effect::Ask(ask) => {
                 // Where there is no answer it asks again.
@@ -278,7 +276,8 @@ impl<'a> Sitting<'a> {
                 Some(())
             }
             Effect::Copy { store, read } => {
-                let (refused, looked_at, cells) = comparison.copy(&mut Intake::new(cluster, scope, session), &store, &read).await?;
+                let (refused, looked_at, cells) =
+                    comparison.copy(&mut Intake::new(cluster, comparison.scope, session), &store, &read).await?;
                 trees.with(namespace, vnode, |tree| {
                     leader.on_exchange(cluster.io.now(), with, depth, out, |exchange, out| {
                         exchange.on_copied(cluster.io.now(), tree, refused, looked_at, cells, out);
