@@ -65,6 +65,10 @@ impl Handoff {
 
     fn send(&self, cluster: &Rc<Cluster>, node: u64, number: u64, bytes: &[u8]) {
         let Ok(record) = HintRecord::decode(&mut Reader::new(bytes)) else { return };
+        // No replica will ever take it, and it would hold up the others.
+        if cluster.namespaces().is_removed(record.namespace) {
+            return self.finish(cluster.io.now(), node, number);
+        }
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(record.cell).flatten() {
             let Ok((_, message @ Message::Store { place, .. })) = decode(&frame) else { continue };

@@ -47,7 +47,13 @@ impl Handoff {
             Message::Refused { why } => matches!(why, Refusal::Fenced | Refusal::NotReplica | Refusal::ClockAhead { .. }),
             _ => false,
         };
-        if is_over && self.hints.borrow_mut().done(now, link.at.node, number) {
+        if is_over {
+            self.finish(now, link.at.node, number);
+        }
+    }
+
+    pub(crate) fn finish(&self, now: Mono, peer: u64, number: u64) {
+        if self.hints.borrow_mut().done(now, peer, number) {
             self.log.done(number);
         }
     }
