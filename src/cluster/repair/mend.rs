@@ -16,12 +16,12 @@ pub struct Witness {
 /// What the witnesses that have answered are good for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
-    /// They have each acknowledged write of which a copy is left.
+    /// They must have each acknowledged write.
     Enough,
     /// An owner that has not answered may have more.
     TooFew,
-    /// All have answered, and none is sound. Only the operator can give up what is missing.
-    NoSoundCopy,
+    /// All have answered, and a write may have been only on replicas that have lost it. Only the operator can give that up (I8).
+    Unproven,
 }
 
 /// M5. No lost cell was newer than `newest`. Of the vnode's `owners`, `silent` have not answered and may still do so.
@@ -29,11 +29,13 @@ pub fn weigh(witnesses: &[Witness], owners: usize, silent: usize, newest: Versio
     let sound = || witnesses.iter().filter(|witness| witness.is_sound);
     // Each replica has all that lies below a floor (G2).
     let is_old = sound().any(|witness| witness.floor >= newest);
-    match sound().count() {
-        count if is_old || count >= majority(owners) => Evidence::Enough,
-        _ if silent > 0 => Evidence::TooFew,
-        0 => Evidence::NoSoundCopy,
-        _ => Evidence::Enough,
+    // So many owners meet every majority.
+    if is_old || sound().count() + majority(owners) > owners {
+        Evidence::Enough
+    } else if silent > 0 {
+        Evidence::TooFew
+    } else {
+        Evidence::Unproven
     }
 }
 
@@ -84,15 +86,17 @@ mod tests {
     }
 
     #[test]
-    fn recent_writes_need_a_majority_or_everybody_and_old_ones_one_sound_witness() {
+    fn recent_writes_need_a_witness_in_every_majority_and_old_ones_one_sound_witness() {
         let [sound, damaged] = [true, false].map(|is_sound| Witness { floor: at(10), is_sound });
         assert_eq!(weigh(&[sound], 3, 1, at(9)), Evidence::Enough);
         assert_eq!(weigh(&[sound], 3, 1, at(11)), Evidence::TooFew);
-        assert_eq!(weigh(&[sound, damaged], 3, 0, at(11)), Evidence::Enough);
+        assert_eq!(weigh(&[sound, damaged], 3, 0, at(11)), Evidence::Unproven);
+        assert_eq!(weigh(&[sound], 3, 0, at(11)), Evidence::Unproven);
+        assert_eq!(weigh(&[sound], 2, 0, at(11)), Evidence::Enough);
         assert_eq!(weigh(&[sound, sound, damaged], 5, 1, at(11)), Evidence::TooFew);
         assert_eq!(weigh(&[sound, sound, sound], 5, 1, at(11)), Evidence::Enough);
         assert_eq!(weigh(&[damaged], 3, 1, at(9)), Evidence::TooFew);
-        assert_eq!(weigh(&[damaged, damaged], 3, 0, at(9)), Evidence::NoSoundCopy);
+        assert_eq!(weigh(&[damaged, damaged], 3, 0, at(9)), Evidence::Unproven);
     }
 
     /// Each history of three writes, each floor, and each set of them that two damaged replicas have left.

@@ -30,7 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const IN_FLIGHT_MS: u64 = 2000;
 /// A node that is being removed is no longer waited for when it has been gone this long.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(15);
-const NO_SOUND_COPY: &str = "no replica has a sound copy of some keys; ringkv cluster accept-loss serves what is left of them";
+const UNPROVEN: &str = "no replica is sure to have all writes of some keys; ringkv cluster accept-loss serves what is left of them";
 const NOT_REPLICATED: &str = "the node's own records are damaged; replace it with ringkv cluster replace";
 
 /// Why a range stays lost.
@@ -38,7 +38,7 @@ enum Hitch {
     /// Something has changed, or a disk or a link has failed. The next pass tries again.
     Passing,
     Silent(u64),
-    NoSoundCopy,
+    Unproven,
     NotReplicated,
     DiskFull,
 }
@@ -48,7 +48,7 @@ impl Hitch {
         match self {
             Hitch::Passing => "its tries to fetch the keys fail; it goes on trying".to_owned(),
             Hitch::Silent(node) => needs_copy_of(*node),
-            Hitch::NoSoundCopy => NO_SOUND_COPY.to_owned(),
+            Hitch::Unproven => UNPROVEN.to_owned(),
             Hitch::NotReplicated => NOT_REPLICATED.to_owned(),
             Hitch::DiskFull => "its disk has no room for the keys; make room".to_owned(),
         }
@@ -140,7 +140,7 @@ impl Pass<'_> {
                 cluster.engine.end_loss(vec![TokenRange { last, ..tokens }], self.losses).await?;
                 cluster.repair.forgive();
             } else {
-                outcome = Err(Hitch::NoSoundCopy);
+                outcome = Err(Hitch::Unproven);
             }
             if last == tokens.last {
                 return outcome;
@@ -187,8 +187,8 @@ impl Job<'_> {
             let last = pages.iter().map(|page| page.last).fold(question.tokens.last, Token::min);
             match weigh(&Vec::from_iter(pages.iter().map(|page| page.witness)), owners.len(), silent.len(), self.newest) {
                 Evidence::TooFew => return Err(Hitch::Silent(silent[0])),
-                Evidence::NoSoundCopy if !self.pass.is_accepted => return Ok((last, false)),
-                Evidence::NoSoundCopy | Evidence::Enough => {}
+                Evidence::Unproven if !self.pass.is_accepted => return Ok((last, false)),
+                Evidence::Unproven | Evidence::Enough => {}
             }
             let until = pages.iter().chain([&ours]).filter_map(|page| page.stopped_at.clone()).min().filter(|it| token_in(it) <= last);
             let is_covered = |place: &[u8]| token_in(place) <= last && until.as_deref().is_none_or(|until| place <= until);

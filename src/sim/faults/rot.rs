@@ -64,8 +64,8 @@ impl Run {
             self.happened(BEYOND_MENDING);
             return self.bury(node);
         }
-        // Only the keys of a namespace with one replica may be without a good copy, and nobody reads those afterwards.
-        if self.replicas == 1 && found.obstacle.as_ref().is_some_and(|advice| advice.contains("accept-loss")) {
+        // The operator does as he is advised. The checkers see whether that loses a write.
+        if found.obstacle.as_ref().is_some_and(|advice| advice.contains("accept-loss")) {
             care.accept_loss();
         }
         let Some(life) = self.nodes[node].life.as_mut().filter(|_| is_due) else { return };
