@@ -20,9 +20,9 @@
 
 pub mod clocks;
 pub mod fuzz;
+pub mod holder;
 pub mod member;
 mod news;
-pub mod past;
 mod probe;
 mod receive;
 pub(crate) mod refusal;
@@ -33,7 +33,6 @@ pub mod wire;
 use clocks::PeerClocks;
 use member::{Address, Digest, Profile, Record, State, Suspecters};
 use news::{News, tell_limit};
-use past::Past;
 use probe::Probe;
 use refusal::{REASONS, Refusal, Refusals};
 use replay::Window;
@@ -275,9 +274,6 @@ pub struct Gossip {
     /// Datagrams that this node's own news (itself, the newest epoch), which every head carries, is still to ride on.
     own_news: u32,
     newest: Newest,
-    /// `set_mark` was told, or will be (`await_past`).
-    is_marked: bool,
-    past: Past,
     /// The epoch for which a conflict was told.
     conflict_told: u64,
     /// Whole tables were exchanged since the start.
@@ -343,8 +339,6 @@ impl Gossip {
             news: News::default(),
             own_news: 0,
             newest: Newest::default(),
-            is_marked: false,
-            past: Past::default(),
             conflict_told: 0,
             synced: false,
             doubt: 0,
@@ -424,15 +418,7 @@ impl Gossip {
     }
 
     fn say(&mut self, now: Now, digest: Digest) {
-        let at_ms = if self.is_marked { 0 } else { now.wall_ms };
-        self.me.digest = Digest { at_ms: at_ms.max(self.me.digest.at_ms + 1), ..digest };
-    }
-
-    /// The data folder has made durable that this node may stamp up to `mark`. The others remember the latest (`past`): so from here on the
-    /// digest's time is the mark, and not the clock, which runs on where the disk does not.
-    pub fn set_mark(&mut self, mark: WallMs) {
-        self.me.digest.at_ms = self.me.digest.at_ms.max(mark);
-        self.is_marked = true;
+        self.me.digest = Digest { at_ms: now.wall_ms.max(self.me.digest.at_ms + 1), ..digest };
     }
 
     /// Says goodbye. The shell goes on while there is news, at most for half a second, so that it is heard.
@@ -490,16 +476,12 @@ impl Gossip {
 
     /// The first bytes of a full sync that this node begins.
     pub fn sync_request(&mut self, now: Now) -> Vec<u8> {
-        self.sync_message(now, Body::SyncRequest, None)
+        self.sync_message(now, Body::SyncRequest)
     }
 
-    /// `asker`: who asks what is remembered of it (`past`).
-    fn sync_message(&mut self, now: Now, body: Body, asker: Option<&Record>) -> Vec<u8> {
+    fn sync_message(&mut self, now: Now, body: Body) -> Vec<u8> {
         self.counters.syncs += 1;
         let mut draft = self.draft(now, &body);
-        if let Some((asker, mark)) = asker.and_then(|asker| Some((asker, self.past.of(asker.node)?))) {
-            draft.push(&Record { digest: Digest { at_ms: mark, ..asker.digest }, ..*asker });
-        }
         for (node, member) in &self.members {
             let fits = draft.push(&member.record(*node, now.mono));
             debug_assert!(fits, "the bounds in limits.rs say that a whole table fits");

@@ -5,6 +5,7 @@
 //! The main types, in the order in which a node needs them:
 //!
 //! - [`gossip::Gossip`] tracks which nodes are alive. The control core calls `on_tick` and `on_datagram`, and sends what they produce.
+//! - [`standing::Standing`] says whether the node's data folder may vote at all.
 //! - [`topology::Topology`] maps each vnode to its replicas, at one epoch. It is immutable; `decide` agrees on the next one with Paxos.
 //! - [`coordinator::put::Put`] and [`coordinator::get::Get`] are the state machines of one quorum request. A shard calls `start`, then an
 //!   `on_*` method for each answer, until `is_over`. On each replica, [`replica::Replica`] accepts or refuses the request.
@@ -31,4 +32,5 @@ pub mod quorum;
 pub mod raft;
 pub mod repair;
 pub mod replica;
+pub mod standing;
 pub mod topology;

@@ -153,8 +153,7 @@ impl Shell {
         if me.profile.gossip.port == 0 {
             me.profile.gossip.port = local.port();
         }
-        let mut gossip = Gossip::new(Config { cluster, vnodes, key, timing }, me, &seeds, now, seed);
-        gossip.await_past();
+        let gossip = Gossip::new(Config { cluster, vnodes, key, timing }, me, &seeds, now, seed);
         let shell = Shell { gossip, local, registry, figures, figures_due: now.mono, clocks_told: 0, warn, effects: Vec::new() };
         shell.publish(now);
         shell
@@ -177,8 +176,6 @@ impl Shell {
     /// Does what is due.
     pub fn tick(&mut self, now: Now) -> Todo {
         let newest = self.registry.topology();
-        self.registry.take_remembered().iter().for_each(|marks| self.gossip.remember(marks));
-        self.registry.mark().into_iter().for_each(|mark| self.gossip.set_mark(mark));
         self.gossip.learn_topology(now, newest.epoch, newest.hash);
         if let Some(homes) = self.registry.take_homes() {
             self.gossip.set_homes(homes.iter().filter_map(|home| home.parse().ok()).map(to_address));
@@ -188,7 +185,6 @@ impl Shell {
         if now.mono >= self.figures_due {
             self.figures_due = now.mono.plus(FIGURES_EVERY);
             self.count(now);
-            self.registry.set_marks(self.gossip.marks());
         }
         self.carry_out(now, effects)
     }

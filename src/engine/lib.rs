@@ -27,6 +27,7 @@ pub mod folder;
 pub mod format;
 pub mod fuzz;
 pub mod hint_log;
+pub mod in_place;
 mod lsm;
 pub mod memory;
 pub mod offline;

@@ -307,6 +307,10 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)
 }
 
+pub fn remove_file(path: &Path) -> io::Result<()> {
+    std::fs::remove_file(path)
+}
+
 /// Puts the calling thread to sleep.
 pub fn sleep(pause: Duration) {
     std::thread::sleep(pause);

@@ -3,14 +3,14 @@
 //! What a node is called is settled before its shards open the data folder: a folder that is made now is made with the id that was asked
 //! for and, where the node is a founder, with the id of the cluster; an older one has both already.
 
+mod elsewhere;
 mod found;
 mod join;
 pub(super) mod names;
-mod newest;
 mod older;
 mod restored;
 
-use super::{Failure, News};
+use super::Failure;
 use ringkv_base::limits::{PEER_VERSION_MIN, SEEDS_MAX, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_cluster::gossip::member::{Address, Profile, Rack, Versions};
@@ -33,7 +33,7 @@ use ringkv_runtime::plan::ForgetTimes;
 use ringkv_runtime::plan::StartFailure;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The cluster versions at which this program works with other nodes.
@@ -61,8 +61,6 @@ pub(super) struct Membership {
     trusted: Option<Vec<SocketAddr>>,
     registry: Arc<MemberRegistry>,
     pub figures: Arc<GossipFigures>,
-    /// Who has yet to say whether the data folder is the newest.
-    asking: Option<newest::Asking>,
 }
 
 impl Membership {
@@ -79,6 +77,7 @@ impl Membership {
             }
         };
         let key = restored::StartKey::new(key, config, cluster)?;
+        let is_new = layout_of(config, cluster)?.is_none();
         older::check(&cluster.seeds, &key, backend)?;
         let settled = match cluster.founders.is_empty() {
             true => join::settle(config, cluster, backend, &key, warn)?,
@@ -98,8 +97,10 @@ impl Membership {
         names::keep_looking(names, &registry)
             .map_err(|error| Failure::new(exit::FAILED, format!("the thread that looks up names: {error}")))?;
         let trusted = (key.restores() > 0).then(|| cluster.seeds.iter().filter_map(|seed| seed.resolve(host::lookup)).collect());
-        let mut membership = Membership { settled, key, trusted, registry, figures: Arc::default(), asking: None };
-        membership.asking = newest::check(&membership, config, cluster, backend, warn)?;
+        let membership = Membership { settled, key, trusted, registry, figures: Arc::default() };
+        if !is_new && !cluster.restored {
+            elsewhere::check(&membership, config, cluster, warn)?;
+        }
         Ok(Some(membership))
     }
 
@@ -119,16 +120,12 @@ impl Membership {
             registry,
             warn: say,
             taken,
+            standing: Arc::default(),
             forget,
             late: None,
             bridge: Some(Arc::default()),
             trusted: self.trusted.clone(),
         }
-    }
-
-    /// Who could not say yet whether the data folder is the newest is asked on; `tell` hears if it is not.
-    pub(crate) fn go_on_asking(&self, tell: &mpsc::Sender<News>) {
-        self.asking.clone().into_iter().for_each(|asking| asking.go_on(tell.clone(), self.registry.clone()));
     }
 
     /// This node as gossip names it.

@@ -83,8 +83,6 @@ enum News {
     Degraded(String),
     /// A line for the operator, from the control core.
     Said(String),
-    /// The node must not go on.
-    Failed(Failure),
     /// A core ended; an error unless it was told to.
     Ended(Result<(), Failure>),
 }
@@ -176,7 +174,6 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let plan = Arc::new(plan(config, (secret, password, guard.users.clone()), membership.as_ref(), tell.clone()));
     plan.registry.about.get_or_init(|| about::lines(config, backend));
     folder::tell_of_redis_files(&plan, warn);
-    membership.iter().for_each(|membership| membership.go_on_asking(&tell));
     folder::look_after(held, plan.clone(), tell.clone()).map_err(|error| os("a thread", error))?;
     let (mut threads, replicas) = (Vec::new(), databases::replicas(config));
     for (core, ends) in mailbox::mesh(config.cores.len()).into_iter().enumerate() {
@@ -456,7 +453,6 @@ fn watch(
             Ok(News::Degraded(line)) if said.insert(line.clone()) => warn(&line),
             Ok(News::Degraded(_)) => {}
             Ok(News::Said(line)) => warn(&line),
-            Ok(News::Failed(why)) => stop(Some(why), &mut failure, &mut service),
             Ok(News::Serving(address)) => match start_control(node, address, warn) {
                 Ok(handle) => {
                     announce(node, address, &handle.address().to_string(), &mut service, say, warn);

@@ -41,6 +41,7 @@ pub(super) fn join(plan: &mut Plan, node: u64, founding: Topology) -> Arc<Mutex<
         registry: None,
         warn: Box::new(move |line| written.lock().expect("no test panics here").extend([line, "\n"])),
         taken: Arc::default(),
+        standing: Arc::default(),
         forget: ForgetTimes::default(),
         bridge: Some(Arc::default()),
         trusted: None,

@@ -1,12 +1,13 @@
 //! Opens a link to another node: to one of its cores, or to its databases.
 
 use super::announce::Contacts;
+use super::witness::Gate;
 use ringkv_base::drill;
-use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX, PEER_VERSION_MIN};
+use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX, PEER_VERSION_MIN, STANDING_VERSION};
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
-use ringkv_cluster::liveness::registry::MemberRegistry;
+use ringkv_cluster::standing::SharedStanding;
 use ringkv_io::{Boxed, Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
@@ -19,8 +20,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-const GATE_EVERY: Duration = Duration::from_millis(5);
-
 /// What a node says of itself when it calls another.
 #[derive(Clone)]
 pub struct Caller {
@@ -31,7 +30,7 @@ pub struct Caller {
     pub cluster: u64,
     pub vnodes: u32,
     pub epoch: u64,
-    pub registry: Option<Arc<MemberRegistry>>,
+    pub standing: Arc<SharedStanding>,
 }
 
 /// Each class of streams has its own links, so that leases wait neither for clients nor for copies.
@@ -141,15 +140,34 @@ pub async fn connect_soon(io: &Io, address: SocketAddr) -> Option<Socket> {
     None
 }
 
-/// Holds a new link, whose other end has proven itself, until this node may vote (rule M3).
-pub async fn pass_gate(io: &Io, registry: Option<&MemberRegistry>) {
-    while registry.is_some_and(|registry| registry.gate().holds(io.now())) {
-        io.sleep(GATE_EVERY).await;
+/// Opens a link. The error is a sentence where the other refuses, or is not whom it should be.
+pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16), wish: Option<LinkWish>) -> Attempt {
+    let (Called { socket, mut rest }, is_witness) = say_hello(io, caller, address, (node, core), wish).await?;
+    if is_witness {
+        Gate { io, standing: &caller.standing, socket: &socket, node, said: &mut rest }.pass_as_dialler().await.ok_or(None)?;
+    }
+    Ok(Called { socket, rest })
+}
+
+/// Checks this node's data folder against what another node has witnessed. `Standing::set_back` has the result.
+pub async fn ask_witness(io: &Io, caller: &Caller, address: SocketAddr, node: u64) {
+    if let Ok((Called { socket, mut rest }, is_witness)) = say_hello(io, caller, address, (node, 0), None).await {
+        if is_witness {
+            Gate { io, standing: &caller.standing, socket: &socket, node, said: &mut rest }.ask().await;
+        }
+        io.close(&socket);
     }
 }
 
-/// Connects and says hello. The error is a sentence where the other refuses, or is not whom it should be.
-pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16), wish: Option<LinkWish>) -> Attempt {
+/// Connects, and both ends prove that they have the cluster key. Also returns whether the other end is a witness. This node itself is
+/// none, and neither is a node of release 0.1.15.
+async fn say_hello(
+    io: &Io,
+    caller: &Caller,
+    address: SocketAddr,
+    (node, core): (u64, u16),
+    wish: Option<LinkWish>,
+) -> Result<(Called, bool), Option<String>> {
     if drill::is_cut_off() {
         return Err(None);
     }
@@ -205,9 +223,8 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
     if granted != wish {
         return Err(Some("it does not grant this kind of link".to_owned()));
     }
-    pass_gate(io, caller.registry.as_deref()).await;
     let mut proof = Vec::new();
     peer_hello::encode_proof(&mut proof, &caller.key.prove(&transcript(true, &hello, &welcome.nonce)));
     io.send(&socket, proof).await.map_err(|_| None)?;
-    Ok(Called { socket, rest: said })
+    Ok((Called { socket, rest: said }, welcome.version >= STANDING_VERSION && node != caller.me))
 }

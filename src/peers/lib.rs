@@ -9,7 +9,7 @@
 //!
 //! | modules | contents |
 //! | --- | --- |
-//! | `links`, `dialler`, `dial` | a link's buffer; connecting and the keepalive, also for quorum links; the hello |
+//! | `links`, `dialler`, `dial`, `witness` | a link's buffer; connecting and the keepalive; the hello; the check of both data folders |
 //! | `stream`, `credits`, `switch` | a stream as its users see it; its flow control; its way over links and mail |
 //! | `nodes`, `published`, `bridge`, `announce` | the cluster as a group sees it; what all cores share; addresses for clients |
 //! | `dispatch`, `notice`, `inbox` | `Peers`; mail between cores; the work that waits for a replica |
@@ -37,6 +37,7 @@ mod switch;
 mod switch_tests;
 pub mod view;
 pub mod watcher;
+pub mod witness;
 
 pub use dispatch::Peers;
 pub use notice::{Notice, Order};

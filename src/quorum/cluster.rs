@@ -19,6 +19,7 @@ use ringkv_cluster::gossip::member::Profile;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::liveness::detector::Detector;
 use ringkv_cluster::liveness::registry::{Member, MemberRegistry, Members};
+use ringkv_cluster::standing::SharedStanding;
 use ringkv_cluster::topology::decide::Acceptor;
 use ringkv_cluster::topology::takeover::TakenOver;
 use ringkv_cluster::topology::{Change, NodeSpec, Seating, Topology};
@@ -53,6 +54,7 @@ pub struct Cluster {
     pub planted: Option<Planted>,
     /// What the whole node has taken over.
     pub taken: Arc<TakenOver>,
+    pub(crate) standing: Arc<SharedStanding>,
     pub links: Links,
     pub requests: Requests,
     pub notices: Notices,
@@ -136,6 +138,7 @@ impl Cluster {
             boot: plan.boot,
             planted,
             taken: plan.taken.clone(),
+            standing: plan.standing.clone(),
             links: Links::new(seed),
             notices: Notices::default(),
             handoff,

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use crate::metadata::stored_routing;
-use crate::metadata::{announce, bridge, past};
+use crate::metadata::{announce, bridge};
 use crate::repair::{catch_up, forget};
 use crate::serving::peers;
 use crate::serving::replicate::serve_proven;
@@ -49,7 +49,6 @@ pub fn begin(cluster: &Rc<Cluster>) {
                 drop(io.spawn(Class::Foreground, announce::keep_fetching(cluster.clone(), registry.clone())));
             }
         }
-        cluster.registry.iter().for_each(|registry| past::start(cluster, registry));
         let ours = cluster.clone();
         drop(io.spawn(Class::Background, async move { ours.compare_with_all().await }));
     }

@@ -45,6 +45,8 @@ pub enum Errand<'a> {
     Usage { report: &'a [u8] },
     /// Take this `sizes::SizeReport`, and reply with the node's own. It is sent from `TENANTS_VERSION` on.
     Sizes { report: &'a [u8] },
+    /// Hear these lives (`ringkv_cluster::standing`). It is sent from `STANDING_VERSION` on.
+    Lives { lives: &'a [u8] },
 }
 
 impl Errand<'_> {
@@ -63,6 +65,7 @@ impl Errand<'_> {
             Errand::Cells { question } => [&[13], question].concat(),
             Errand::Usage { report } => [&[14], report].concat(),
             Errand::Sizes { report } => [&[15], report].concat(),
+            Errand::Lives { lives } => [&[16], lives].concat(),
             Errand::List { question } => [&[10], question].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
@@ -93,6 +96,7 @@ impl Errand<'_> {
             13 => Errand::Cells { question: reader.rest() },
             14 => Errand::Usage { report: reader.rest() },
             15 => Errand::Sizes { report: reader.rest() },
+            16 => Errand::Lives { lives: reader.rest() },
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

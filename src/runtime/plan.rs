@@ -11,6 +11,7 @@ use ringkv_base::limits::FORGET_PAUSE_MS;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::liveness::registry::MemberRegistry;
 use ringkv_cluster::repair::forget::FORGET_LAG_MS;
+use ringkv_cluster::standing::SharedStanding;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::takeover::TakenOver;
 use ringkv_engine::{EngineConfig, EngineError};
@@ -84,6 +85,8 @@ pub struct ClusterPlan {
     pub warn: Box<dyn Fn(&str) + Send + Sync>,
     /// Of all cores.
     pub taken: Arc<TakenOver>,
+    /// Of all cores. Core 0 reads it from the data folder.
+    pub standing: Arc<SharedStanding>,
     /// When the dead are forgotten.
     pub forget: ForgetTimes,
     /// What the cores share about the databases. None: a simulated node has none.

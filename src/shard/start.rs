@@ -38,7 +38,7 @@ use ringkv_peers::{Notice, Peers};
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::Merging;
 use ringkv_quorum::repair::hints::Handoff;
-use ringkv_quorum::{metadata::decisions, metadata::past, serving::replicate};
+use ringkv_quorum::{metadata::decisions, metadata::standing, serving::replicate};
 use ringkv_redis::client::rights::end_forbidden;
 use ringkv_redis::jobs::lanes::Lanes;
 use ringkv_redis::spread::{spread_in_cluster, spread_new_databases};
@@ -159,14 +159,18 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         }
         agree_on_clocks(&shard, clock);
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
+        let keeper = match &shard.cluster {
+            Some(cluster) => Some(standing::Keeper::open(cluster, &plan.data).await?),
+            None => None,
+        };
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
         ringkv_quorum::metadata::users::load(&shard.common, plan.cluster.as_ref()).await?;
-        if let Some(cluster) = &plan.cluster {
+        if let Some((cluster, keeper)) = plan.cluster.as_ref().zip(keeper) {
             let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
             let (topology, register) = decisions::load(&shard.common.io, &shard.common.engine, cluster, whose).await?;
-            past::load(&shard.common.engine, cluster, shard.common.io.wall_ms()).await?;
+            keeper.start(&topology, cluster.trusted.as_deref()).await?;
             let topology = Arc::new(topology);
             if let Some(cluster) = &shard.cluster {
                 cluster.moves.set_register(register);
@@ -583,6 +587,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     }
                     Ok(Errand::Vitals) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::metadata::vitals::give(cluster, &ticket)),
                     Ok(Errand::Sizes { report }) => size_limits::exchange(&shard.common, &ticket, report),
+                    Ok(Errand::Lives { lives }) => shard.cluster.iter().for_each(|cluster| standing::hear(cluster, &ticket, lives)),
                     Ok(Errand::Mend { question }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.give_remains(ticket.clone(), head, question))
                     }

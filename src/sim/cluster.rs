@@ -60,6 +60,8 @@ pub(crate) mod programs;
 pub(crate) mod run;
 #[cfg(test)]
 mod scan_tests;
+#[cfg(test)]
+mod set_back_tests;
 pub(crate) mod shape;
 #[cfg(test)]
 mod sink_tests;
@@ -76,7 +78,7 @@ use crate::databases::{Nodes, REDIS_PORT};
 use crate::faults::ages::{Ages, DAYS, MINUTE_MS};
 use crate::faults::estranged::Estranged;
 use crate::faults::fates::{Fates, any_of, draw_latencies};
-use crate::faults::folders::{Asking, Folders};
+use crate::faults::folders::{Folders, SET_BACK};
 use crate::faults::off_clocks::{OffClock, Wrong};
 use crate::node::{self, Life};
 use ringkv_base::limits::{CLUSTER_VERSION, RF_DEFAULT, RF_MAX, cluster_version};
@@ -210,8 +212,6 @@ pub(super) struct Node {
     pub is_set_back: bool,
     /// By the topology in that copy, it needs no other node for a quorum.
     pub is_own_quorum: bool,
-    /// Others have yet to say whether its folder is the newest.
-    pub asking: Option<Asking>,
     /// Bits have flipped on its disk, and may not be mended yet. It is scrubbed then.
     pub rotten_until: Option<Mono>,
     pub has_rotted: bool,
@@ -239,7 +239,6 @@ impl Node {
             disks_lost: 0,
             is_set_back: false,
             is_own_quorum: false,
-            asking: None,
             rotten_until: None,
             has_rotted: false,
             back_at: None,
@@ -622,6 +621,7 @@ impl Run {
             registry,
             warn: Box::new(move |line| said.lock().unwrap_or_else(PoisonError::into_inner).push(format!("node {id}: {line}"))),
             taken: Arc::default(),
+            standing: Arc::default(),
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
             trusted: None,
             late: Some(self.late.clone()),
@@ -659,7 +659,6 @@ impl Run {
         }
         self.hide_own_quorum(node);
         let plan = self.plan(node);
-        self.close_gate(node, plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_deref()));
         let engine = self.replica_engine().unwrap_or_else(|| plan.engine.clone());
         let replicas = Replicas::alike(
             &plan,
@@ -674,7 +673,7 @@ impl Run {
     fn await_ready(&mut self) -> bool {
         let (world, nodes) = (self.world.clone(), &self.nodes);
         let is_ready = |node: &Node| node.life.as_ref().is_none_or(Life::is_ready);
-        world.run_until(STUCK, || nodes.iter().all(is_ready));
+        world.run_until(STUCK, || nodes.iter().all(|node| is_ready(node) || world.cores(node.machine) == 0));
         self.nodes.iter().all(is_ready)
     }
 
@@ -710,6 +709,8 @@ impl Run {
                 self.note(format!("node {} ends, which has lost something: {why}", node + 1));
                 if self.nodes[node].disks_lost > 0 {
                     self.happened(REFUSED);
+                } else if self.nodes[node].is_set_back {
+                    self.happened(SET_BACK);
                 }
                 // Its place is another's from now on.
                 (self.nodes[node].is_dead, self.nodes[node].back_at) = (true, None);
@@ -728,9 +729,6 @@ impl Run {
                 self.fell(node);
             }
             self.look_at_rot(node);
-            if self.nodes[node].life.is_some() {
-                self.is_newest(node);
-            }
             if self.nodes[node].back_at.is_some_and(|at| at <= now) && self.may_trust_clocks(node) {
                 self.note(format!("node {} starts", node + 1));
                 self.start(node);
@@ -802,11 +800,16 @@ impl Run {
             self.look_after_nodes();
         }
         if !self.await_ready() {
-            // A node ends at its start if its own metadata has rotted. That is judged as at any other time.
+            // A node ends at its start if its own metadata has rotted, or its folder was set back. That is judged as at any other time.
             self.look_after_nodes();
         }
         if !self.await_ready() {
             self.fail("a node does not start after the faults");
+        }
+        if self.nodes.iter().any(|node| node.is_set_back && node.life.is_some()) {
+            // It meets its witnesses now.
+            self.world.run_for(COMPARED);
+            self.look_after_nodes();
         }
     }
 

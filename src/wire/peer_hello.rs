@@ -4,7 +4,7 @@
 //! ```text
 //! dialler → Hello: who I am, whom and which core I want, a nonce        (a challenge)
 //!         ← Welcome: who I am, a nonce, a MAC over both nonces           (or an error of the native protocol: one sentence)
-//! dialler → Proof: a MAC over both nonces the other way round, and messages at once behind it
+//! dialler → Proof: a MAC over both nonces the other way round
 //! ```
 //!
 //! The MACs are the caller's (`cluster::gossip::wire::Key`); what they cover is `transcript`.
@@ -43,6 +43,9 @@ pub mod kind {
     pub const HELLO: u16 = 0x0100;
     pub const WELCOME: u16 = 0x8100;
     pub const PROOF: u16 = 0x0110;
+    /// These two follow the proof: see `ringkv_peers::witness`.
+    pub const LIVES: u16 = 0x01F0;
+    pub const PASSED: u16 = 0x01F1;
 }
 
 /// A dialler's first frame.
@@ -111,9 +114,14 @@ pub fn encode_welcome(out: &mut Vec<u8>, welcome: &PeerWelcome) {
 }
 
 pub fn encode_proof(out: &mut Vec<u8>, proof: &[u8; PROOF_BYTES]) {
+    encode_raw(out, kind::PROOF, proof);
+}
+
+/// A frame whose body is just these bytes.
+pub fn encode_raw(out: &mut Vec<u8>, kind: u16, body: &[u8]) {
     let mut w = Writer::new(out);
-    w.put(proof);
-    w.finish(kind::PROOF, 0, 0);
+    w.put(body);
+    w.finish(kind, 0, 0);
 }
 
 pub fn decode_hello(frame: &Frame<'_>) -> Result<PeerHello, WireError> {

@@ -42,7 +42,10 @@ def check_cluster(folder: Path, nodes: dict[int, tuple[str, bool]]) -> None:
         files = {"tls-dir": f"db{node}", "secret-file": "secret", "cluster-key": "secret"}
         flags = [f"--{flag}={folder}/{name}" for flag, name in files.items()]
         flags += f"{nodes[node][0]} --node-id {node} --memory 64MiB --vnodes 16 --spin-us 0".split()
-        started[node] = Node(*flags, site=Site(Machine(node, folder / f"hosts{node}")), is_verbatim=True)
+        site = Site(Machine(node, folder / f"hosts{node}"))
+        if f"--founders {node}=" in nodes[node][0] and "," not in nodes[node][0]:
+            site.order_founding()
+        started[node] = Node(*flags, site=site, is_verbatim=True)
         started[node].await_line("waiting up to|ready ")
 
     started: dict[int, Node] = {}

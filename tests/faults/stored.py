@@ -387,6 +387,8 @@ def start_alone(data: Path | None = None) -> Node:
 def start_founders(sites: list[Site], absent: int = 0) -> list[Node]:
     founders = ",".join(f"{number}={site.host}:{site.ports[0]}" for number, site in enumerate(sites, 1))
     present = [(number, site) for number, site in enumerate(sites, 1) if number != absent]
+    if len(sites) == 1 and not (sites[0].data / "LAYOUT").exists():
+        sites[0].order_founding()
     nodes = [member(number, site, "--founders", founders, *VNODES) for number, site in present]
     return [node.ready() for node in nodes]
 

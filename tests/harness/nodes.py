@@ -42,6 +42,11 @@ class Site:
         self.machine, self.data, self.ports = machine, data or new_path("data"), free_ports(len(PORT_FLAGS))
         self.host, self.prefix = (machine.host, [*machine.enter]) if machine else ("127.0.0.1", [])
 
+    def order_founding(self) -> None:
+        """An only founder needs this once."""
+        self.data.mkdir(exist_ok=True)
+        (self.data / "FOUND").touch()
+
 
 class Node(Process):
     """A node that is starting; `ready` waits for it. Flags come in pairs, and the last one of a name counts.
@@ -129,6 +134,8 @@ def cluster(sites: int | list[Site], *flags: object, program: Sequence[str] = ()
     """
     sites = [Site() for _ in range(sites)] if isinstance(sites, int) else sites
     founders = ",".join(f"{number}={site.host}:{site.ports[0]}" for number, site in enumerate(sites, 1))
+    if len(sites) == 1:
+        sites[0].order_founding()
     own = [["--rack", rack] for rack in racks] or [[] for _ in sites]
     nodes = [member(at + 1, site, "--founders", founders, *own[at], *flags, program=program) for at, site in enumerate(sites)]
     for node in [node.ready() for node in nodes]:

@@ -47,6 +47,11 @@ class Rules(unittest.TestCase):
         hosts = plan([member(1, ""), new(2), new(3), new(4)], "deploy", 4)["hosts"]
         self.assertEqual([host["settings"].get("founders") for host in hosts.values()], [FOUNDERS] * 3 + [None])
 
+    def test_only_a_first_host_alone_gets_the_order_to_found(self) -> None:
+        for count, orders in ((1, [True]), (3, [False] * 3)):
+            hosts = plan([new(node) for node in range(1, count + 1)], "deploy", count)["hosts"]
+            self.assertEqual([host["founds"] for host in hosts.values()], orders)
+
     def test_founders_begin_anew_only_if_none_has_stored_anything(self) -> None:
         for blank in (2, 3):
             hosts = [member(node, "", address=f"10.1.0.{node}") for node in (1, 2, 3)]

@@ -3,7 +3,7 @@
 use super::member::{Address, Record};
 use super::refusal::{Reason, Refusal, Side};
 use super::wire::{self, Body, GOSSIP_VERSION, Message, Newest, Unreadable};
-use super::{CLUSTER_UNKNOWN, Effect, Gossip, Now, past};
+use super::{CLUSTER_UNKNOWN, Effect, Gossip, Now, holder};
 use ringkv_base::limits::{GOSSIP_CLOCK_MS_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_SYNC_BYTES_MAX};
 
 impl Gossip {
@@ -52,9 +52,9 @@ impl Gossip {
             }
             Err(reason) => return reason.map(|reason| self.draft(now, &Body::Refused(reason)).seal(&self.config.key)),
         };
-        if past::is_question(&message.sender, &message.body) {
+        if holder::is_question(&message.sender, &message.body) {
             // Nothing of it is taken in: the datagrams of the life that asks may be numbered lower, and would then count as repeated.
-            return (!self.past.is_awaited).then(|| self.sync_message(now, Body::SyncReply, Some(&message.sender)));
+            return Some(self.sync_message(now, Body::SyncReply));
         }
         if !self.take_in(now, from, &message, out) {
             return None;
@@ -63,7 +63,7 @@ impl Gossip {
             self.synced = true;
             return None;
         }
-        Some(self.sync_message(now, Body::SyncReply, None))
+        Some(self.sync_message(now, Body::SyncReply))
     }
 
     /// A message that can be believed; else the reason to be told to its sender, if any is.
@@ -101,7 +101,7 @@ impl Gossip {
                 Err(None)
             }
             // What a node is told before it gossips, its gossip must be told again.
-            Some(reason) if past::is_question(&message.sender, &message.body) => Err(Some(reason)),
+            Some(reason) if holder::is_question(&message.sender, &message.body) => Err(Some(reason)),
             Some(reason) => {
                 self.look_at_clock(now, &message, &reason);
                 Err(self.refuse(now, from, node, reason, out))
@@ -155,8 +155,8 @@ impl Gossip {
         if claimed.ip != from.ip || (exact && claimed.port != from.port) {
             return Some(Reason::NotItsAddress { claimed, seen: from });
         }
-        // A machine that was set back to a snapshot often has an old clock too. It must hear of its past before it serves.
-        if head.wall_ms.abs_diff(now.wall_ms) > GOSSIP_CLOCK_MS_MAX && !past::is_question(&message.sender, &message.body) {
+        // A clone of a machine often has an old clock too. It must hear of its original before it serves.
+        if head.wall_ms.abs_diff(now.wall_ms) > GOSSIP_CLOCK_MS_MAX && !holder::is_question(&message.sender, &message.body) {
             let ahead_ms = (i128::from(head.wall_ms) - i128::from(now.wall_ms)).clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64;
             return Some(Reason::ClockOff { ahead_ms });
         }

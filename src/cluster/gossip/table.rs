@@ -11,8 +11,6 @@ use std::time::Duration;
 
 /// Who still tells of a dead one as if it lived, after this time, has missed the news: it is told again.
 const STALE_AFTER: Duration = Duration::from_secs(10);
-/// Incarnations that lie further apart are of different lives. A refutation adds 1, and a life begins at the wall clock's milliseconds.
-const ONE_LIFE_SPAN: u64 = 100;
 
 impl Gossip {
     /// Takes in one statement. A death is news only to those who knew the life: so the forgotten stay forgotten.
@@ -26,12 +24,7 @@ impl Gossip {
             }
             return;
         };
-        if record.incarnation > member.incarnation + ONE_LIFE_SPAN {
-            self.past.note(record.node, member.digest.at_ms);
-        }
-        // A new life lies below the last one if that began with a clock ahead. Its marks count once it has gone above.
-        let is_current = record.incarnation + ONE_LIFE_SPAN >= member.incarnation;
-        if is_current && record.digest.at_ms > member.digest.at_ms && record.digest.at_ms <= now.wall_ms + GOSSIP_CLOCK_MS_MAX {
+        if record.digest.at_ms > member.digest.at_ms && record.digest.at_ms <= now.wall_ms + GOSSIP_CLOCK_MS_MAX {
             member.digest = record.digest;
         }
         match record.rank().cmp(&member.rank()) {
@@ -85,8 +78,6 @@ impl Gossip {
         match (was.is_live(), record.state.is_live()) {
             (false, true) => self.enter_order(node),
             (true, false) => {
-                // A machine that is set back to a snapshot may return with the same incarnation.
-                self.past.note(node, self.members[&node].digest.at_ms);
                 self.leave_order(node);
                 // Fewer are there to suspect others: what is left of suspicions may be shorter.
                 self.timers.suspicion = self.timers.suspicion.min(now.mono);

@@ -7,7 +7,6 @@
 
 use crate::gossip::clocks::{Bounds, PeerClocks, Reading, majority};
 use crate::gossip::member::{Profile, Record, State};
-use crate::gossip::past::LinkGate;
 use crate::gossip::wire::Newest;
 use crate::topology::words;
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
@@ -133,23 +132,12 @@ pub struct MemberRegistry {
     topology: Mutex<Newest>,
     newer: Mutex<Option<NewerTopology>>,
     homes: Mutex<Homes>,
-    /// How far the clock's durable ceiling lies, in milliseconds; 0: not known yet.
-    mark: AtomicU64,
-    /// The first mark of this life; 0: not known yet.
-    first_mark: AtomicU64,
-    gate: Mutex<LinkGate>,
-    /// How far the others had got when this node ended, until gossip takes it; and how far they are now.
-    remembered: Mutex<Option<Marks>>,
-    marks: Mutex<Marks>,
     /// Where most other clocks stand (`majority`), for every write to look at; `least` above `most`: not known yet.
     clock_least: AtomicI64,
     clock_most: AtomicI64,
     readings: Mutex<Readings>,
     wake: Box<dyn Fn() + Send + Sync>,
 }
-
-/// The latest mark of each node.
-pub type Marks = Vec<(u64, WallMs)>;
 
 impl MemberRegistry {
     /// A registry on which nobody is known, this node included. `wake` is called, on the control core's thread, when there is something new
@@ -162,11 +150,6 @@ impl MemberRegistry {
             topology: Mutex::default(),
             newer: Mutex::default(),
             homes: Mutex::default(),
-            mark: AtomicU64::new(0),
-            first_mark: AtomicU64::new(0),
-            gate: Mutex::default(),
-            remembered: Mutex::default(),
-            marks: Mutex::default(),
             clock_least: AtomicI64::new(i64::MAX),
             clock_most: AtomicI64::new(i64::MIN),
             readings: Mutex::default(),
@@ -208,48 +191,6 @@ impl MemberRegistry {
     /// The newest topology that the shards have; epoch 0: none.
     pub fn topology(&self) -> Newest {
         *lock(&self.topology)
-    }
-
-    /// The data folder's clock ceiling is durable up to here.
-    pub fn set_mark(&self, ceiling_ms: WallMs) {
-        // Kept before anybody is told any.
-        let _ = self.first_mark.compare_exchange(0, ceiling_ms, Ordering::AcqRel, Ordering::Acquire);
-        self.mark.fetch_max(ceiling_ms, Ordering::AcqRel);
-    }
-
-    /// The latest mark, if there was any.
-    pub fn mark(&self) -> Option<WallMs> {
-        Some(self.mark.load(Ordering::Acquire)).filter(|mark| *mark > 0)
-    }
-
-    /// Below it lie the marks of earlier lives alone.
-    pub fn first_mark(&self) -> Option<WallMs> {
-        Some(self.first_mark.load(Ordering::Acquire)).filter(|mark| *mark > 0)
-    }
-
-    /// Whether links wait until another node has said how far this one had got.
-    pub fn gate(&self) -> MutexGuard<'_, LinkGate> {
-        lock(&self.gate)
-    }
-
-    /// Gossip is to remember this of the others.
-    pub fn remember(&self, marks: Marks) {
-        *lock(&self.remembered) = Some(marks);
-    }
-
-    /// What `remember` was told, once.
-    pub fn take_remembered(&self) -> Option<Marks> {
-        lock(&self.remembered).take()
-    }
-
-    /// How far the others are.
-    pub fn set_marks(&self, marks: Marks) {
-        *lock(&self.marks) = marks;
-    }
-
-    /// As `set_marks` was told last.
-    pub fn marks(&self) -> Marks {
-        lock(&self.marks).clone()
     }
 
     /// There is a newer topology somewhere. One is kept, the newest; the shards are woken.

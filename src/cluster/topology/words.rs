@@ -367,14 +367,24 @@ pub fn is_copy(node: u64) -> String {
     )
 }
 
-/// Why a node does not start on a folder that is older than what it has had (rule M3).
-pub fn is_set_back(node: u64, behind_ms: u64) -> String {
+/// Why a node does not go on with a folder that is older than what it has had (rule I3).
+pub fn is_set_back(node: u64, may_have_voted: bool) -> String {
+    let alarm = " The node has run on it before a witness answered, so clients may have missed those writes, and they may be lost.";
     format!(
-        "node-id {node}: the data folder is not the newest of this node, but a copy of it or set back to one, and {} s older: it may lack \
-         what the node has acknowledged since. Bring the newest folder back; where it is lost, start an empty folder under another id \
-         with --join and --standby, and say: ringkv cluster replace {node} NEW. Where all nodes of the cluster are set back to such \
-         copies, start each with --restored",
-        behind_ms.div_ceil(1000)
+        "node-id {node}: the data folder is not the newest of this node, but a copy of it or set back to one: it may lack what the node \
+         has acknowledged since.{} Bring the newest folder back; where it is lost, start an empty folder under another id with --join and \
+         --standby, and say: ringkv cluster replace {node} NEW. Where all nodes of the cluster are set back to such copies, start each \
+         with --restored",
+        if may_have_voted { alarm } else { "" }
+    )
+}
+
+/// Why an only founder does not begin a cluster by itself (rule I5).
+pub fn needs_order(node: u64, order: &str) -> String {
+    format!(
+        "founders: this node is the only founder, and its data folder is empty. To begin a new cluster, say once: touch {order}. If the \
+         cluster exists and this node has lost its data, start it under another id with --join and --standby, and say: ringkv cluster \
+         replace {node} NEW"
     )
 }
 

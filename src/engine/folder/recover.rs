@@ -51,25 +51,6 @@ pub struct NodeConfig {
     pub core_of: CoreOf,
 }
 
-/// How far the clock of core 0 may have got, as the folder says; none where nothing was stored yet. Changes nothing.
-///
-/// # Errors
-/// Damage, with file and offset; a format of the future; of the disk.
-pub fn clock_ceiling<'a>(io: &'a Io, data: &'a Path) -> Boxed<'a, Result<Option<u64>, EngineError>> {
-    Box::pin(async move {
-        if !io.list(data).await?.iter().any(|entry| entry.name == LAYOUT) {
-            return Ok(None);
-        }
-        let layout = read_layout(io, data).await?;
-        let shard = shard_dir(data, layout.generation, 0);
-        if !manifest::exists(io, &shard).await? {
-            return Ok(None);
-        }
-        let (state, ..) = manifest::load(io, &shard, layout.identity).await?;
-        Ok(Some(state.clock_ceiling).filter(|ceiling| *ceiling > 0))
-    })
-}
-
 /// Gives a folder that is not open its lineage. In the same step it ceases to be a copy, so a restore counts once.
 ///
 /// # Errors

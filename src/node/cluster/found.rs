@@ -12,12 +12,17 @@ use ringkv_base::limits::CLUSTER_VERSION;
 use ringkv_cluster::topology::founding::{self, founding_id};
 use ringkv_cluster::topology::words;
 use ringkv_cluster::topology::{NodeSpec, Topology};
-use ringkv_config::{Config, Founder, exit};
+use ringkv_config::{Config, Founder, exit, in_shell};
 use ringkv_control::gossip::to_address;
 use ringkv_engine::format::Identity;
 use ringkv_engine::format::layout::Layout;
-use ringkv_io::SocketAddr;
+use ringkv_io::disk::trouble::explain_at;
 use ringkv_io::driver::Backend;
+use ringkv_io::{SocketAddr, host};
+use std::io::ErrorKind;
+
+/// The file in an empty data folder that orders an only founder to begin a cluster (rule I5).
+const ORDER: &str = "FOUND";
 
 /// Who this node is, and what it begins with.
 pub(super) fn settle(
@@ -71,11 +76,23 @@ pub(super) fn settle(
         )),
         _ => {
             cluster.may_found(config.native).map_err(refuse)?;
+            if cluster.founders.len() == 1 {
+                take_order(config, identity.node)?;
+            }
             make_folder(config, identity, vnodes, backend)?;
             let founding = founding_topology(config, cluster, identity.cluster, vnodes)?;
             Ok(Settled { identity, vnodes, founding, alone: None, asks_in: false })
         }
     }
+}
+
+/// An only founder cannot tell a new cluster from a lost disk, and has nobody to ask. So its operator says it, by a file that counts once.
+fn take_order(config: &Config, node: u64) -> Result<(), Failure> {
+    let order = config.data.join(ORDER);
+    host::remove_file(&order).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => Failure::new(exit::CONFIG, words::needs_order(node, &in_shell(&order.to_string_lossy()))),
+        _ => Failure::new(exit::FAILED, explain_at(&order, error)),
+    })
 }
 
 /// What a cluster begins with that grows from the data of a node alone: that node.

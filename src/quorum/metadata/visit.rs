@@ -7,9 +7,9 @@ use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
 use ringkv_cluster::gossip::wire::{Key, RESTORES_MAX};
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::codec as topology_codec;
-use ringkv_io::{Boxed, Io, Socket, SocketAddr};
+use ringkv_io::{Boxed, Io, SocketAddr};
+use ringkv_peers::witness::next_frame;
 use ringkv_wire::command::Reply;
-use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
 use ringkv_wire::native::kind::ERROR;
 use ringkv_wire::peer::{Head, Message, decode, encode};
@@ -99,28 +99,4 @@ async fn ask(io: &Io, address: SocketAddr, (key, restores): (&Key, Option<u16>),
     let answer = answer.await.map_err(|why| format!("{address}: {why}"))?;
     io.close(&socket);
     Ok((answer, key.restores()))
-}
-
-/// Reads until there is a frame, and takes it out of what was read.
-async fn next_frame<T>(
-    io: &Io,
-    socket: &Socket,
-    said: &mut Vec<u8>,
-    bytes_max: usize,
-    mut take: impl FnMut(&Frame<'_>) -> Result<T, String>,
-) -> Result<T, String> {
-    loop {
-        let mut reader = FrameReader::new(bytes_max);
-        let taken = match reader.feed(said).next() {
-            Some(Ok(frame)) => Some((take(&frame)?, HEADER_BYTES + frame.body.len())),
-            Some(Err(_)) => return Err("what answers there is no node of ringkv".to_owned()),
-            None => None,
-        };
-        if let Some((taken, used)) = taken {
-            said.drain(..used);
-            return Ok(taken);
-        }
-        let chunk = io.receive_chunk(socket).await.map_err(|error| error.to_string())?;
-        said.extend_from_slice(&chunk.ok_or("it ended the connection; is its cluster key another one?")?);
-    }
 }

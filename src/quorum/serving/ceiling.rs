@@ -2,7 +2,7 @@
 //! twice, even if nothing was stored under it and the power failed.
 
 use crate::cluster::Cluster;
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX};
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::record::Version;
 use ringkv_base::time::{HLC_COUNTER_BITS, hlc_ms};
 use ringkv_engine::EngineError;
@@ -13,12 +13,9 @@ use std::time::Duration;
 
 /// The ceiling of the clock lies so far ahead, and is renewed when less than half of it is left.
 const CEILING_MS: u64 = 2 * (CLOCK_SKEW_MS_MAX + 500);
-/// Gossip counts its statements above the mark, which must stay below the ceiling.
-const MARK_BELOW_MS: u64 = 200;
 const CEILING_EVERY: Duration = Duration::from_millis(200);
 /// How often a node that has just started looks whether it has heard the clocks of others.
 const CLOCKS_EVERY: Duration = Duration::from_millis(2);
-const _: () = assert!(CEILING_MS < GOSSIP_CLOCK_MS_MAX / 2, "gossip takes a mark that lies so far ahead");
 
 impl Cluster {
     /// What this core may stamp now lies below the ceiling that is durable: no version that a client was told is given twice, even if
@@ -81,8 +78,6 @@ impl Cluster {
 
     /// Keeps the ceiling ahead of the clock.
     pub(crate) async fn keep_ceiling(&self) {
-        // The first mark of a life lies above all of the life before, so the ceiling is raised first however far it lies.
-        let mut is_raised = false;
         while !self.io.is_shutting_down() && !self.is_closing() {
             if !self.has_compared_clocks() {
                 self.io.sleep(CLOCKS_EVERY).await;
@@ -92,22 +87,10 @@ impl Cluster {
             let stamping_ms = hlc_ms(self.engine.with_clock(|clock| clock.last())).max(self.now_ms());
             let left_ms = hlc_ms(self.engine.ceiling()).saturating_sub(stamping_ms);
             // A failure of the disk is told by who writes data.
-            if !is_raised || left_ms < CEILING_MS / 2 + CLOCK_SKEW_MS_MAX {
-                is_raised |= self.raise_ceiling().await.is_ok();
-            }
-            if is_raised {
-                self.tell_mark();
+            if left_ms < CEILING_MS / 2 + CLOCK_SKEW_MS_MAX {
+                drop(self.raise_ceiling().await);
             }
             self.io.sleep(CEILING_EVERY).await;
         }
-    }
-
-    /// The other nodes remember how far the ceiling of core 0 was: so a data folder that was set back is known when it starts.
-    fn tell_mark(&self) {
-        let ceiling_ms = hlc_ms(self.engine.ceiling()).min(self.io.wall_ms() + CEILING_MS);
-        // Marks above a life's first one count as its own. So a clock that is behind must not make that first one.
-        let is_clock_right = self.knows_clocks() && self.clock_is_refused(self.io.now(), self.io.wall_ms()).is_none();
-        let registry = self.registry.iter().filter(|it| self.core() == 0 && (is_clock_right || it.first_mark().is_some()));
-        registry.for_each(|registry| registry.set_mark(ceiling_ms.saturating_sub(MARK_BELOW_MS)));
     }
 }

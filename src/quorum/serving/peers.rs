@@ -87,7 +87,7 @@ impl Cluster {
         let cluster = topology.cluster();
         let vnodes = topology.vnodes();
         let epoch = topology.epoch();
-        Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch, registry: self.registry.clone() }
+        Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch, standing: self.standing.clone() }
     }
 }
 

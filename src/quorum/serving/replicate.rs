@@ -11,7 +11,7 @@ use arrayvec::ArrayVec;
 use ringkv_base::drill;
 use ringkv_base::limits::{
     CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
-    PEER_FRAME_BYTES_MAX, PEER_VERSION_MIN, TOO_OLD,
+    PEER_FRAME_BYTES_MAX, PEER_VERSION_MIN, STANDING_VERSION, TOO_OLD,
 };
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version, token_of};
 use ringkv_base::time::{Mono, WallMs};
@@ -23,7 +23,7 @@ use ringkv_engine::{Cause, EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
 use ringkv_peers::dial::LinkWish;
-use ringkv_peers::dial::pass_gate;
+use ringkv_peers::witness::Gate;
 use ringkv_runtime::answers::shown_after;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
@@ -543,12 +543,12 @@ pub(crate) async fn serve_proven(cluster: &Rc<Cluster>, socket: Socket, from: u6
     cluster.io.close(&socket);
 }
 
-/// Whether the connecting node has proven that it has the cluster key.
+/// Whether the connecting node has proven that it has the cluster key, and both data folders have passed their check.
 pub(crate) enum Proven {
     /// It has. These are the bytes that followed the proof.
     Yes(Vec<u8>),
     No,
-    /// The connection ended before the proof.
+    /// The connection ended before that.
     Gone,
 }
 
@@ -565,13 +565,13 @@ pub(crate) async fn prove(cluster: &Cluster, socket: &Socket, hello: &PeerHello,
         Some(Ok(frame)) => peer_hello::decode_proof(&frame),
         _ => return Proven::No,
     };
-    match proof {
-        Ok(proof) if cluster.key.is_proven(&transcript(true, hello, nonce), &proof) => {
-            pass_gate(&cluster.io, cluster.registry.as_deref()).await;
-            Proven::Yes(said.split_off(FRAME_BYTES))
-        }
-        _ => Proven::No,
+    if !proof.is_ok_and(|proof| cluster.key.is_proven(&transcript(true, hello, nonce), &proof)) {
+        return Proven::No;
     }
+    let mut rest = said.split_off(FRAME_BYTES);
+    let is_witness = hello.version_max >= STANDING_VERSION && ![ANY_NODE, cluster.me].contains(&hello.from);
+    let gate = Gate { io: &cluster.io, standing: &cluster.standing, socket, node: hello.from, said: &mut rest };
+    if is_witness && gate.pass_as_acceptor().await.is_none() { Proven::Gone } else { Proven::Yes(rest) }
 }
 
 async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64, rest: Vec<u8>) {

@@ -1,13 +1,11 @@
-//! A node's clock is wrong, and is set right: during a read, or after a start on an old snapshot of its machine.
+//! A node's clock is wrong, and is set right during a read.
 
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
-use crate::cluster::air::Air;
 use crate::cluster::{Run, VNODES, address};
 use crate::faults::ages::HOUR_MS;
 use ringkv_base::record::{token_of, vnode_of};
-use ringkv_client::{Answer, ClientError};
-use ringkv_cluster::gossip::past::GATE_MAX;
+use ringkv_client::Answer;
 use ringkv_io::Class;
 use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, Put, Scan, WriteOptions};
 use std::time::Duration;
@@ -75,79 +73,5 @@ fn a_scan_shows_a_live_key_although_the_clock_was_ahead() {
 fn reads_hide_a_key_that_has_expired_by_the_new_time() {
     for read in [Command::Get { key: KEY }, scan()] {
         assert_eq!(read_through_a_step([0, 2], read), Ok(None));
-    }
-}
-
-/// The first of three nodes is down. Its disk and its clock are set back to a snapshot.
-fn with_a_machine_set_back() -> Run {
-    const AGE: Duration = Duration::from_secs(15);
-    let mut run = Run::without_faults(1, None, 3, 1);
-    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
-    run.boot().unwrap();
-    run.world.run_for(Duration::from_secs(1));
-    run.fall(0, true);
-    let machine = run.nodes[0].machine;
-    let snapshot = run.world.copy_disk(machine);
-    run.start(0);
-    run.world.run_for(AGE);
-    run.fall(0, true);
-    run.world.set_disk(machine, snapshot);
-    run.world.set_wall_offset_ms(machine, -(AGE.as_millis() as i64));
-    run.nodes[0].is_set_back = true;
-    run
-}
-
-#[test]
-fn an_old_snapshot_does_not_start_with_its_old_clock() {
-    let mut run = with_a_machine_set_back();
-    run.start(0);
-    assert!(run.nodes[0].is_dead && run.nodes[0].life.is_none());
-    run.world.end();
-}
-
-#[test]
-fn an_old_snapshot_that_starts_cut_off_ends_when_it_reaches_the_others() {
-    let mut run = with_a_machine_set_back();
-    let [old, second, third] = [0, 1, 2].map(|node| run.nodes[node].machine);
-    let paths = [(old, second), (second, old), (old, third), (third, old)];
-    paths.iter().for_each(|(from, to)| run.world.cut(*from, *to));
-    run.start(0);
-    run.world.run_for(Duration::from_secs(4));
-    assert!(run.listens(0));
-    run.world.set_wall_offset_ms(old, 0);
-    paths.iter().for_each(|(from, to)| run.world.heal(*from, *to));
-    // Gossip may meet the others before the next question does.
-    run.world.run_for(Duration::from_secs(2));
-    assert!(!run.is_newest(0));
-    run.world.end();
-}
-
-/// No question is answered in this test, so the links come up in the end.
-#[test]
-fn an_old_snapshot_that_starts_cut_off_waits_for_an_answer_before_it_votes() {
-    for coordinator in [0, 1] {
-        let mut run = with_a_machine_set_back();
-        let (world, machines) = (run.world.clone(), [0, 1, 2].map(|node| run.nodes[node].machine));
-        let [old, second, third] = machines;
-        let paths = [(old, second), (second, old), (old, third), (third, old)];
-        paths.iter().for_each(|(from, to)| world.cut(*from, *to));
-        world.set_wall_offset_ms(old, 0);
-        run.start(0);
-        world.run_for(Duration::from_secs(4));
-        let waited = run.converse("reading at all replicas", async move |io| {
-            let mut quiet = Quiet::open(io.clone(), address(machines[coordinator])).await?;
-            quiet.set_levels(LevelsAsked::both(Level::All));
-            paths.iter().for_each(|(from, to)| world.heal(*from, *to));
-            let healed = io.now();
-            loop {
-                match quiet.ask(FIRST_NAMESPACE, Command::Get { key: KEY }).await? {
-                    Ok(Answer::Absent) => return Ok(io.now().since(healed)),
-                    Err(ClientError::Unavailable { .. }) => io.sleep(Duration::from_millis(10)).await,
-                    other => return Err(format!("{other:?}")),
-                }
-            }
-        });
-        assert!(waited.as_ref().is_ok_and(|waited| (GATE_MAX..2 * GATE_MAX).contains(waited)), "{waited:?}");
-        run.world.end();
     }
 }

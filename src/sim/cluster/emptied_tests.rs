@@ -4,13 +4,17 @@
 use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::{CLUSTER, COMPARED, Run, VNODES, address, key};
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_cluster::standing::{SharedStanding, Standing, Start};
 use ringkv_cluster::topology::FOUNDING_EPOCH;
+use ringkv_io::{Class, Io};
 use ringkv_peers::dial::{Called, Caller, call};
 use ringkv_runtime::errand::Errand;
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::peer::{self, AnyMessage, Head, Message, Refusal};
 use ringkv_wire::peer_moves::{self, Ballot, MoveMessage, encode_body};
 use ringkv_wire::peer_repair::{self, Answer, RepairMessage, Reply, Scope};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Founds a cluster of three, and kills all nodes but the second.
 fn founded() -> Run {
@@ -30,12 +34,28 @@ fn restart_empty(run: &mut Run) {
     run.world.run_for(COMPARED);
 }
 
+/// The standing of the first node in a new folder, whose writes take no time.
+fn standing_in_memory(io: &Io) -> Arc<SharedStanding> {
+    let (shared, start) =
+        (Arc::<SharedStanding>::default(), Start { node: 1, name: io.random_u64(), restores: 0, is_empty: true, planted: None });
+    *shared.lock() = Standing::begin(None, start);
+    let (standing, timer) = (shared.clone(), io.clone());
+    drop(io.spawn(Class::Foreground, async move {
+        loop {
+            let record = standing.lock().next_record(|_| true);
+            standing.lock().on_stored(record);
+            timer.sleep(Duration::from_millis(1)).await;
+        }
+    }));
+    shared
+}
+
 /// Sends a request to the second node as the first, at this epoch of the topology.
 fn ask<T: 'static>(run: &mut Run, epoch: u64, encode: impl FnOnce(&mut Vec<u8>, Head), read: fn(AnyMessage<'_>) -> T) -> T {
     let (node, mut request) = (address(run.nodes[1].machine), Vec::new());
     encode(&mut request, Head { epoch, deadline_ms: 1_000 });
     let asked = run.converse("another node", move |io| async move {
-        let caller = Caller { me: 1, boot: 1, key: key(), cluster: CLUSTER, vnodes: VNODES, epoch, registry: None };
+        let caller = Caller { me: 1, boot: 1, key: key(), cluster: CLUSTER, vnodes: VNODES, epoch, standing: standing_in_memory(&io) };
         let Called { socket, .. } = call(&io, &caller, node, (2, 0), None).await.unwrap();
         io.send(&socket, request).await.unwrap();
         let (answer, mut reader) = (io.receive_chunk(&socket).await.unwrap().unwrap(), FrameReader::new(PEER_FRAME_BYTES_MAX));

@@ -308,7 +308,10 @@ fn a_replica_forgets_a_put(run: &mut Run, damage: impl FnOnce(&mut Run)) {
     run.fall(1, false);
     damage(run);
     start(run, &[2]);
-    start(run, &[1]);
+    run.start(1);
+    // It may be refused.
+    run.await_ready();
+    run.world.run_for(LINKED);
     if let Err(why) = get_all(run, 2) {
         assert!(why.contains("Unavailable"), "{why}");
     }
@@ -322,8 +325,6 @@ fn a_replica_returns_on_an_older_folder(run: &mut Run) {
     run.fall(1, false);
     let copy = run.world.copy_disk(run.nodes[1].machine);
     start(run, &[1]);
-    // The others store how far its clock has got every two seconds.
-    run.world.run_for(Duration::from_secs(4));
     a_replica_forgets_a_put(run, |run| {
         run.world.set_disk(run.nodes[1].machine, copy);
         run.nodes[1].is_set_back = true;

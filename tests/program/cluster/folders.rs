@@ -4,9 +4,8 @@ use super::{databases, partitions};
 use crate::common::cluster::{Cluster, NODES};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
+use std::fs;
 use std::path::Path;
-use std::time::Duration;
-use std::{fs, thread};
 
 #[test]
 fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
@@ -62,8 +61,6 @@ fn a_data_folder_that_is_not_the_newest_of_its_node_neither_votes_nor_serves() {
     cluster.restart(2);
     cluster.is_whole_again();
     client.put(b"key", b"new").expect("a put");
-    // The node tells the others twice a second how far it is.
-    thread::sleep(Duration::from_secs(5));
     cluster.kill(2);
     let newest = cluster.folder.path().join("newest");
     fs::rename(&data, &newest).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
@@ -83,12 +80,29 @@ fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_com
     copy(&data, &older);
     cluster.restart(2);
     cluster.is_whole_again();
-    // The others store every two seconds how far the node is.
-    thread::sleep(Duration::from_secs(10));
+    cluster.client(0, Level::All).put(b"key", b"new").expect("a put");
     (0..NODES).rev().for_each(|at| cluster.kill(at));
     fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
+    // A start without witnesses does not make the folder the newest.
+    cluster.launch(2, &[]).kill();
     let alone = cluster.launch(2, &[]);
     cluster.restart(0);
     let ended = alone.ends();
     assert!(ended.code == exit::CONFIG && ended.err.contains("not the newest"), "{ended:?}");
+    cluster.kill(0);
+    assert!(cluster.refused(2, &[]).err.contains("not the newest"), "the refusal outlasts its witness");
+}
+
+#[test]
+fn an_only_founder_begins_a_cluster_once_for_each_order() {
+    let mut cluster = Cluster::plan(1, &[]).found();
+    cluster.kill(0);
+    assert!(!cluster.data(0).join("FOUND").exists());
+    cluster.restart(0);
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.data(0)).expect("its disk is lost");
+    for _ in 0..2 {
+        let ended = cluster.refused(0, &[]);
+        assert!(ended.code == exit::CONFIG && ended.err.contains("FOUND") && ended.err.contains("cluster replace 1 NEW"), "{ended:?}");
+    }
 }

@@ -34,7 +34,13 @@ impl Cluster {
     pub fn plan(founders: usize, flags: &[&'static str]) -> Cluster {
         let flags = with_defaults(flags, &[["--redis-cluster-port", "0"], ["--redis-replica-port", "0"], ["--sentinel-port", "0"]]);
         let (ports, folder) = (free_ports(NODES_MAX, &[0, 1]), Folder::in_memory());
-        Cluster { nodes: Default::default(), ports, founders, folder, flags, cpus: cpus(), killed_logs: String::new() }
+        let cluster = Cluster { nodes: Default::default(), ports, founders, folder, flags, cpus: cpus(), killed_logs: String::new() };
+        if founders == 1 {
+            std::fs::create_dir(cluster.data(0))
+                .and_then(|()| std::fs::write(cluster.data(0).join("FOUND"), ""))
+                .expect("the order to found");
+        }
+        cluster
     }
 
     /// Starts all founders, and waits until they have found each other and begun the databases.

@@ -183,6 +183,8 @@ def plan(wishes: list[dict[str, Any]], action: str, inventory_size: int) -> dict
         is_kept = action != "deploy" if is_in else action == "replace" and not host.replaces
         step = "keep" if is_kept else "start" if is_in else "join"
         steps[host.found["name"]] = {"step": step, "is_in": is_in, "endpoint": host.endpoint(), "settings": host.config(seeds)}
+        # An only founder needs an order to begin a cluster.
+        steps[host.found["name"]]["founds"] = step == "start" and not members and not host.found["data"] and "," not in founders
     inside = [host for host in hosts if steps[host.found["name"]]["is_in"]]
     return {
         "errors": [] if inside else ["--limit must include a member of the cluster"],

@@ -77,12 +77,15 @@ def prepare_data(module: AnsibleModule, data: Path) -> bool:
 
 def main() -> None:
     table = {"type": "dict", "required": True}
-    module = AnsibleModule({"settings": table, "files": {**table, "no_log": True}, "endpoint": {}, "defer": {"type": "bool"}})
+    flag = {"type": "bool"}
+    module = AnsibleModule({"settings": table, "files": {**table, "no_log": True}, "endpoint": {}, "defer": flag, "founds": flag})
     settings, endpoint, folder = module.params["settings"], module.params["endpoint"], CONFIG.parent
     keys = {name: base64.b64decode(content) for name, content in module.params["files"].items()}
     os.umask(0o022)
     check(module, settings, keys)
     changed = prepare_data(module, Path(settings["data"]))
+    if module.params["founds"]:
+        changed |= write(Path(settings["data"], "FOUND"), b"")
     old, new = read(CONFIG), render(settings, folder)
     needs_restart = {**parse_settings(old), **SEEDS} != {**parse_settings(new), **SEEDS}
     is_deferred = needs_restart and module.params["defer"]

@@ -3,6 +3,7 @@
   ringkv_config:
     settings: "{{ ringkv_plan.hosts[inventory_hostname].settings }}"
     endpoint: "{{ ringkv_plan.hosts[inventory_hostname].endpoint }}"
+    founds: "{{ ringkv_plan.hosts[inventory_hostname].founds }}"
     defer: "{{ ringkv_defer }}"
     # A key may be any bytes, and the lookup `file` reads only text.
     files:

@@ -1,0 +1,281 @@
+//! Whether this node's data folder has all that the node ever acknowledged. Only then may it vote (rules I1 to I3).
+//!
+//! Each start draws a name, and adds it to the *chain* of the folder's lives. A *position* counts the writes of this record through all
+//! lives, so it also rises while the node runs. Other nodes are *witnesses*: they store the name and the position that they have met. A
+//! folder that was set back lacks that name, or its life of that name ends at a lower position. No clock takes part, and a later start
+//! cannot mend the chain, because it draws another name.
+//!
+//! The calls come in this order:
+//!
+//! 1. `Standing::begin` reads the stored record, and begins a life.
+//! 2. The node writes `next_record` whenever `is_due`, and at least once a second. It calls `on_stored` when that is durable.
+//! 3. Both ends of a new link send `introduction`, and `check` the other's. They then call `meet`, and wait until `has_stored`.
+//! 4. Nodes send each other `testimony` now and then, and `hear` it. So a witness need not answer itself.
+
+use crate::coordinator::Planted;
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::limits::NODES_MAX;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The chain keeps so many lives. A witness of an older one proves nothing.
+const CHAIN_MAX: usize = 1024;
+/// So many folders of other nodes are remembered.
+const FOLDERS_MAX: usize = 2 * NODES_MAX;
+/// An introduction has at most so many lives of its receiver.
+const INTRODUCED_MAX: usize = 64;
+/// The bound of a stored record.
+pub const RECORD_BYTES_MAX: usize = 5 * 8 + CHAIN_MAX * 16 + FOLDERS_MAX * 48;
+/// The name of a folder that had data before it had a chain. It may be a copy of any folder of its node.
+const ANY_FOLDER: u64 = 0;
+
+/// A node at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Life {
+    pub node: u64,
+    /// Drawn when the folder was empty. A new node may get the id of one that has left, and owes nothing of that one's data.
+    pub folder: u64,
+    pub moment: Moment,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Moment {
+    /// It begins at 1.
+    pub position: u64,
+    pub name: u64,
+}
+
+/// Each life is four `u64`: node, folder, position and name.
+pub fn encode_lives(lives: &[Life]) -> Vec<u8> {
+    lives.iter().flat_map(|life| [life.node, life.folder, life.moment.position, life.moment.name]).flat_map(u64::to_le_bytes).collect()
+}
+
+/// # Errors
+/// The bytes end within a life.
+pub fn decode_lives(bytes: &[u8]) -> Result<Vec<Life>, Malformed> {
+    let (reader, mut lives) = (&mut Reader::new(bytes), Vec::new());
+    while !reader.is_empty() {
+        lives.push(Life { node: reader.u64()?, folder: reader.u64()?, moment: read_moment(reader)? });
+    }
+    Ok(lives)
+}
+
+fn read_moment(reader: &mut Reader<'_>) -> Result<Moment, Malformed> {
+    Ok(Moment { position: reader.u64()?, name: reader.u64()? })
+}
+
+/// What is known of one folder of another node. A position of 0 is nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Witnessed {
+    /// This node has used a link with that life. Only a life that has passed the check against it takes its place.
+    met: Moment,
+    /// A later life that other nodes have told of.
+    heard: Moment,
+}
+
+/// What the data folder stores.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// How often the cluster was restored. A restore sets all nodes back on purpose, and begins a new record.
+    restores: u64,
+    folder: u64,
+    position: u64,
+    is_refused: bool,
+    /// The first moment of each life, oldest first.
+    chain: VecDeque<Moment>,
+    /// By node and folder.
+    others: BTreeMap<(u64, u64), Witnessed>,
+}
+
+impl Record {
+    /// All fields are `u64`: restores, folder, position, whether it is refused, the length of the chain, and its moments. Then come node,
+    /// folder and two moments for each folder of another node.
+    pub fn encode(&self) -> Vec<u8> {
+        let words = |moment: &Moment| [moment.position, moment.name];
+        let head = [self.restores, self.folder, self.position, self.is_refused.into(), self.chain.len() as u64];
+        let others = self.others.iter().flat_map(|(&(node, folder), it)| [[node, folder], words(&it.met), words(&it.heard)]).flatten();
+        head.into_iter().chain(self.chain.iter().flat_map(words)).chain(others).flat_map(u64::to_le_bytes).collect()
+    }
+
+    /// # Errors
+    /// The bytes are no such record.
+    pub fn decode(bytes: &[u8]) -> Result<Record, Malformed> {
+        let reader = &mut Reader::new(bytes);
+        let (restores, folder, position, is_refused) = (reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()? != 0);
+        let chain: VecDeque<Moment> = (0..reader.u64()?).map(|_| read_moment(reader)).collect::<Result<_, _>>()?;
+        if chain.len() > CHAIN_MAX || position > u64::MAX / 2 {
+            return Err(Malformed("a chain that no node can have"));
+        }
+        let mut others = BTreeMap::new();
+        while !reader.is_empty() {
+            others.insert((reader.u64()?, reader.u64()?), Witnessed { met: read_moment(reader)?, heard: read_moment(reader)? });
+        }
+        Ok(Record { restores, folder, position, is_refused, chain, others })
+    }
+
+    fn has_met(&self, life: &Life) -> bool {
+        self.others.get(&(life.node, life.folder)).is_some_and(|it| it.met.name == life.moment.name && it.met.position > 0)
+    }
+}
+
+/// What a start brings.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    pub node: u64,
+    /// A random number.
+    pub name: u64,
+    pub restores: u16,
+    /// Nothing was ever stored in the data folder.
+    pub is_empty: bool,
+    pub planted: Option<Planted>,
+}
+
+/// The folder lacks a life of its node, or the end of one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SetBack {
+    /// The node may have used links on this folder before a witness answered.
+    pub may_have_voted: bool,
+}
+
+/// See the module. The default is that of a node which has not read its folder yet: it introduces itself to nobody.
+#[derive(Debug, Default)]
+pub struct Standing {
+    node: u64,
+    planted: Option<Planted>,
+    record: Record,
+    /// The last record of this life that is durable.
+    stored: Option<Record>,
+    has_linked: bool,
+    set_back: Option<SetBack>,
+}
+
+impl Standing {
+    pub fn begin(stored: Option<Record>, start: Start) -> Standing {
+        let folder = if start.is_empty { start.name.max(1) } else { ANY_FOLDER };
+        let restores = start.restores.into();
+        let mut record = stored.filter(|record| record.restores == restores && !start.is_empty).unwrap_or(Record {
+            restores,
+            folder,
+            ..Record::default()
+        });
+        record.position += 1;
+        if record.chain.len() == CHAIN_MAX {
+            record.chain.pop_front();
+        }
+        record.chain.push_back(Moment { position: record.position, name: start.name });
+        let set_back = record.is_refused.then_some(SetBack { may_have_voted: false });
+        Standing { node: start.node, planted: start.planted, record, stored: None, has_linked: false, set_back }
+    }
+
+    /// Once this is set, the node must end, and never starts on this folder again.
+    pub fn set_back(&self) -> Option<SetBack> {
+        self.set_back
+    }
+
+    /// Whether a link, or the node's end, waits for a write of the record.
+    pub fn is_due(&self) -> bool {
+        let is_stored = |stored: &Record| {
+            let has = |(key, it): (_, &Witnessed)| stored.others.get(key).map_or(0, |known| known.met.name) == it.met.name;
+            stored.is_refused == self.record.is_refused && self.record.others.iter().all(has)
+        };
+        !self.stored.as_ref().is_some_and(is_stored)
+    }
+
+    /// The record to write. If it has too many folders, those of former members go first.
+    pub fn next_record(&mut self, is_member: impl Fn(u64) -> bool) -> Record {
+        let others = &mut self.record.others;
+        if others.len() > FOLDERS_MAX {
+            others.retain(|(node, _), _| is_member(*node));
+        }
+        while others.len() > FOLDERS_MAX {
+            others.pop_first();
+        }
+        self.record.position += 1;
+        self.record.clone()
+    }
+
+    pub fn on_stored(&mut self, record: Record) {
+        self.stored = Some(record);
+    }
+
+    /// This node's life, and then the lives of the nodes that are meant. None: its own life is not durable yet, or it is refused.
+    pub fn testimony(&self, is_meant: impl Fn(u64) -> bool) -> Option<Vec<Life>> {
+        let stored = self.stored.as_ref().filter(|_| self.set_back.is_none())?;
+        let own = Life { node: self.node, folder: stored.folder, moment: Moment { position: stored.position, ..*stored.chain.back()? } };
+        let others = self.record.others.iter().filter(|((node, _), _)| is_meant(*node));
+        let others = others.flat_map(|(&(node, folder), it)| [it.met, it.heard].map(|moment| Life { node, folder, moment }));
+        Some([own].into_iter().chain(others.filter(|life| life.moment.position > 0)).collect())
+    }
+
+    /// The `testimony` for the other end of a new link.
+    pub fn introduction(&self, to: u64) -> Option<Vec<Life>> {
+        let mut lives = self.testimony(|node| node == to)?;
+        lives.truncate(1 + INTRODUCED_MAX);
+        Some(lives)
+    }
+
+    /// Whether this folder has every life of its node among `lives`. If not, it is refused for good.
+    pub fn check(&mut self, lives: &[Life]) -> bool {
+        let Record { folder, position, chain, .. } = &self.record;
+        let is_ours = |life: &&Life| life.node == self.node && (life.folder == *folder || *folder == ANY_FOLDER);
+        let mut witnessed = lives.iter().filter(is_ours).filter(|_| !Planted::OlderFolderServes.is_in(self.planted));
+        let lacking = witnessed.find_map(|Life { moment, .. }| {
+            let later = chain.partition_point(|first| first.position <= moment.position);
+            let life = chain.get(later.checked_sub(1)?)?;
+            (life.name != moment.name || moment.position > *position).then_some(later < chain.len())
+        });
+        if let Some(has_run_before) = lacking {
+            self.set_back.get_or_insert(SetBack { may_have_voted: has_run_before || self.has_linked });
+            self.record.is_refused = true;
+        }
+        self.set_back.is_none()
+    }
+
+    /// The other end of a link has passed the check against `told`, this node's introduction. Returns false if this node has met another
+    /// life of it meanwhile. The link must then begin again.
+    pub fn meet(&mut self, life: Life, told: &[Life]) -> bool {
+        let it = self.record.others.entry((life.node, life.folder)).or_default();
+        let has_passed =
+            |moment: Moment| moment.position == 0 || moment.name == life.moment.name || told.contains(&Life { moment, ..life });
+        if !has_passed(it.met) || life.moment.position == 0 {
+            return false;
+        }
+        if has_passed(it.heard) {
+            it.heard = Moment::default();
+        }
+        it.met = if it.met.name == life.moment.name { it.met.max(life.moment) } else { life.moment };
+        self.has_linked = true;
+        true
+    }
+
+    /// Whether a link with this life may be used.
+    pub fn has_stored(&self, life: &Life) -> bool {
+        self.set_back.is_none() && self.stored.as_ref().is_some_and(|stored| stored.has_met(life))
+    }
+
+    /// Takes in another node's testimony.
+    pub fn hear(&mut self, lives: &[Life], is_member: impl Fn(u64) -> bool) {
+        self.check(lives);
+        for &Life { node, folder, moment } in lives.iter().filter(|life| life.node != self.node && is_member(life.node)).take(FOLDERS_MAX) {
+            let it = self.record.others.entry((node, folder)).or_default();
+            if moment.name == it.met.name {
+                it.met = it.met.max(moment);
+            } else if moment.position > it.met.position {
+                it.heard = it.heard.max(moment);
+            }
+        }
+    }
+}
+
+/// The standing of a node, for all its cores.
+#[derive(Debug, Default)]
+pub struct SharedStanding(Mutex<Standing>);
+
+impl SharedStanding {
+    pub fn lock(&self) -> MutexGuard<'_, Standing> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,165 @@
+//! Core 0 keeps the node's `Standing` in the file `STANDING`, tells other nodes what it has witnessed, and ends a node that was set back.
+
+use super::reach::Reach;
+use crate::cluster::Cluster;
+use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
+use ringkv_base::time::Mono;
+use ringkv_cluster::liveness::registry::Members;
+use ringkv_cluster::standing::{RECORD_BYTES_MAX, Record, SetBack, Standing, Start, decode_lives, encode_lives};
+use ringkv_cluster::topology::{Topology, words};
+use ringkv_engine::EngineError;
+use ringkv_engine::in_place::{HEAD_BYTES, InPlace};
+use ringkv_io::executor::signal::{all, race};
+use ringkv_io::{Boxed, Class, SocketAddr};
+use ringkv_peers::dial::ask_witness;
+use ringkv_runtime::errand::Errand;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::plan::StartFailure;
+use ringkv_runtime::ticket::Ticket;
+use ringkv_wire::peer::Message;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+const FILE: &str = "STANDING";
+const SLOT_BYTES: usize = (HEAD_BYTES + RECORD_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
+/// The position rises this often. A copy of a running node is noticed only if a later position was told.
+const POSITION_EVERY: Duration = Duration::from_millis(500);
+/// So many nodes are told each time, in turn.
+const TOLD_AT_ONCE: usize = 2;
+/// A new link waits at most this long before its record is written.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// How long a witness may take to answer, and a refused node to store that.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Call `open` before anything else is stored, and `start` before any link is wanted.
+pub struct Keeper {
+    cluster: Rc<Cluster>,
+    file: InPlace,
+}
+
+impl Keeper {
+    /// Begins a life of the data folder.
+    ///
+    /// # Errors
+    /// The folder was refused before; damage; of the disk, unless it is only full.
+    pub fn open<'a>(cluster: &'a Rc<Cluster>, data: &'a Path) -> Boxed<'a, Result<Keeper, StartFailure>> {
+        Box::pin(async move {
+            let (file, stored) = InPlace::open(&cluster.io, data.join(FILE), SLOT_BYTES).await?;
+            let stored = stored.map(|bytes| Record::decode(&bytes)).transpose().map_err(|what| EngineError::corrupt(FILE, 0, what))?;
+            let (name, restores, is_empty) = (cluster.io.random_u64(), cluster.key.restores(), cluster.engine.last() == 0);
+            *cluster.standing.lock() =
+                Standing::begin(stored, Start { node: cluster.me, name, restores, is_empty, planted: cluster.planted });
+            let mut keeper = Keeper { cluster: cluster.clone(), file };
+            keeper.refusal()?;
+            match keeper.store().await {
+                Err(error) if !error.is_disk_full() => Err(error.into()),
+                _ => Ok(keeper),
+            }
+        })
+    }
+
+    /// Asks all members for what they have witnessed, and then keeps the record. Each link has that check too. But the first link might be
+    /// to a node that knows nothing, and this node would vote until the next one.
+    ///
+    /// # Errors
+    /// The folder was set back.
+    pub fn start<'a>(mut self, topology: &'a Topology, trusted: Option<&'a [SocketAddr]>) -> Boxed<'a, Result<(), StartFailure>> {
+        Box::pin(async move {
+            let cluster = self.cluster.clone();
+            let (io, caller, reach) = (&cluster.io, cluster.caller(), Reach::new(topology, &Members::default(), trusted));
+            let others = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me);
+            let asked = others.filter_map(|node| Some(io.within(ANSWER_MAX, ask_witness(io, &caller, reach.address_of(node)?, node))));
+            all(asked.collect()).await;
+            if let Err(refusal) = self.refusal() {
+                // If this fails, the witness refuses the folder again.
+                drop(self.store().await);
+                return Err(refusal);
+            }
+            drop(io.spawn(Class::Foreground, self.keep()));
+            Ok(())
+        })
+    }
+
+    fn refusal(&self) -> Result<(), StartFailure> {
+        let set_back = self.cluster.standing.lock().set_back();
+        set_back.map_or(Ok(()), |set_back| Err(failure(&self.cluster, set_back)))
+    }
+
+    async fn store(&mut self) -> Result<(), EngineError> {
+        let topology = self.cluster.topology();
+        let record = self.cluster.standing.lock().next_record(|node| topology.index_of(node).is_some());
+        self.file.write(&record.encode()).await?;
+        self.cluster.standing.lock().on_stored(record);
+        Ok(())
+    }
+
+    /// A disk that hangs must not keep a refused node running. So the writes run beside the wait for a refusal.
+    async fn keep(mut self) {
+        let cluster = self.cluster.clone();
+        let set_back = || cluster.standing.lock().set_back();
+        let is_refused_for_long = async {
+            while set_back().is_none() {
+                cluster.io.tick(POSITION_EVERY).await;
+            }
+            cluster.io.sleep(ANSWER_MAX).await;
+        };
+        race(self.keep_storing(), is_refused_for_long).await;
+        if let Some(set_back) = set_back() {
+            cluster.end_for(failure(&cluster, set_back));
+        }
+    }
+
+    /// Ends with the core, or when a refusal is stored.
+    async fn keep_storing(&mut self) {
+        let cluster = self.cluster.clone();
+        let (mut next_at, mut turn) = (cluster.io.now(), cluster.me as usize);
+        while !cluster.is_ending() {
+            let is_time = cluster.io.now() >= next_at;
+            if is_time || cluster.standing.lock().is_due() {
+                if let Err(error) = self.store().await {
+                    cluster.notice(0, FILE, || {
+                        format!("{FILE} cannot be written, so no node that has restarted gets a link: {}", error.explain())
+                    });
+                    cluster.io.sleep(ERROR_PAUSE).await;
+                } else if self.refusal().is_err() && !cluster.standing.lock().is_due() {
+                    return;
+                }
+            }
+            if is_time {
+                (next_at, turn) = (cluster.io.now().plus(POSITION_EVERY), turn.wrapping_add(TOLD_AT_ONCE));
+                testify(&cluster, turn);
+            }
+            cluster.io.tick(LOOK_EVERY).await;
+        }
+    }
+}
+
+fn failure(cluster: &Cluster, SetBack { may_have_voted }: SetBack) -> StartFailure {
+    StartFailure::Contradiction(words::is_set_back(cluster.me, may_have_voted))
+}
+
+/// Tells some live nodes the lives of all members, beginning with the `turn`th.
+fn testify(cluster: &Rc<Cluster>, turn: usize) {
+    let topology = cluster.topology();
+    let lives = cluster.standing.lock().testimony(|node| topology.index_of(node).is_some());
+    let Some(lives) = lives.filter(|_| cluster.node.has_version(STANDING_VERSION)) else { return };
+    let others = Vec::from_iter(topology.nodes().iter().map(|node| node.spec.id).filter(|id| *id != cluster.me && cluster.is_alive(*id)));
+    for &node in others.iter().cycle().skip(turn % others.len().max(1)).take(TOLD_AT_ONCE.min(others.len())) {
+        let (cluster, lives) = (cluster.clone(), encode_lives(&lives));
+        drop(cluster.io.clone().spawn(Class::Foreground, async move {
+            _ = cluster.errand(node, 0, Errand::Lives { lives: &lives }, cluster.io.now().plus(ANSWER_MAX)).await;
+        }));
+    }
+}
+
+/// Answers `Errand::Lives`.
+pub fn hear(cluster: &Cluster, ticket: &Ticket, lives: &[u8]) {
+    let topology = cluster.topology();
+    match decode_lives(lives) {
+        Ok(lives) => cluster.standing.lock().hear(&lives, |node| topology.index_of(node).is_some()),
+        Err(_) => cluster.stats.malformed(),
+    }
+    cluster.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Errand { bytes: &[] });
+}

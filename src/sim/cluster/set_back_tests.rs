@@ -1,0 +1,139 @@
+//! A node's disk is set back, and its witnesses refuse it (rules I1 to I3). There is no gossip, so only the links can tell.
+
+use crate::checks::final_look::Quiet;
+use crate::clients::workload::FIRST_NAMESPACE;
+use crate::cluster::{COMPARED, Run, address};
+use crate::faults::folders::SET_BACK;
+use ringkv_client::{Answer, ClientError};
+use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
+use std::time::Duration;
+
+const KEY: &[u8] = b"key";
+/// The node that is set back, the one that took the put with it, and the one that was down meanwhile.
+const OLD: usize = 0;
+const WITNESS: usize = 1;
+const ABSENT: usize = 2;
+const ALARM: &str = "clients may have missed those writes";
+
+/// All three nodes have lost power a moment after a put, and `OLD` is on a snapshot from before its last start.
+fn after_an_outage() -> Run {
+    let mut run = Run::without_faults(1, None, 3, 2);
+    start(&mut run, &[OLD, WITNESS, ABSENT]);
+    run.fall(ABSENT, true);
+    run.fall(OLD, true);
+    let machine = run.nodes[OLD].machine;
+    let snapshot = run.world.copy_disk(machine);
+    run.start(OLD);
+    assert!(run.await_ready());
+    let put = Put { key: KEY, value: b"value", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+    run.converse("writing", async move |io| {
+        Quiet::open(io, address(machine)).await?.insist(FIRST_NAMESPACE, || Command::Put(put.clone())).await
+    })
+    .unwrap();
+    run.fall(OLD, true);
+    run.fall(WITNESS, true);
+    run.world.set_disk(machine, snapshot);
+    run.nodes[OLD].is_set_back = true;
+    // Only the test starts nodes.
+    run.nodes.iter_mut().for_each(|node| node.back_at = None);
+    run
+}
+
+fn start(run: &mut Run, nodes: &[usize]) {
+    nodes.iter().for_each(|node| run.start(*node));
+    run.await_ready();
+    run.world.run_for(COMPARED);
+    run.look_after_nodes();
+}
+
+fn set_cut(run: &Run, others: &[usize], is_cut: bool) {
+    let old = run.nodes[OLD].machine;
+    for (from, to) in others.iter().map(|other| run.nodes[*other].machine).flat_map(|other| [(old, other), (other, old)]) {
+        if is_cut { run.world.cut(from, to) } else { run.world.heal(from, to) }
+    }
+}
+
+/// Whether a get at quorum finds the key. None: it is refused.
+fn has_key(run: &mut Run, node: usize) -> Option<bool> {
+    let node = address(run.nodes[node].machine);
+    match run
+        .converse("reading", async move |io| Quiet::open(io, node).await?.ask(FIRST_NAMESPACE, Command::Get { key: KEY }).await)
+        .unwrap()
+    {
+        Ok(answer) => Some(matches!(answer, Answer::Value(_))),
+        Err(ClientError::Unavailable { .. }) => None,
+        Err(other) => panic!("{other:?}"),
+    }
+}
+
+/// Returns whether the node has raised the alarm.
+fn assert_refused(run: Run) -> bool {
+    assert!(run.nodes[OLD].is_dead && run.outcome.faults.contains_key(SET_BACK), "{:#?}", run.outcome.timeline);
+    let outcome = run.finish();
+    assert_eq!(outcome.failures, [""; 0]);
+    outcome.timeline.iter().any(|line| line.contains(ALARM))
+}
+
+#[test]
+fn a_folder_that_lacks_only_a_moment_is_refused_before_it_serves() {
+    let mut run = after_an_outage();
+    start(&mut run, &[WITNESS, ABSENT]);
+    run.start(OLD);
+    assert!(!run.await_ready());
+    run.look_after_nodes();
+    assert_eq!(has_key(&mut run, ABSENT), Some(true));
+    assert!(!assert_refused(run));
+}
+
+#[test]
+fn a_start_without_witnesses_does_not_mend_the_folder_and_a_refusal_outlasts_them() {
+    let mut run = after_an_outage();
+    start(&mut run, &[OLD]);
+    run.fall(OLD, true);
+    run.nodes[OLD].back_at = None;
+    start(&mut run, &[WITNESS]);
+    start(&mut run, &[OLD]);
+    assert!(std::mem::take(&mut run.nodes[OLD].is_dead));
+    run.kill(WITNESS);
+    start(&mut run, &[ABSENT, OLD]);
+    assert_eq!(has_key(&mut run, ABSENT), None);
+    assert_refused(run);
+}
+
+#[test]
+fn a_node_that_has_only_heard_of_the_lost_life_refuses_the_folder() {
+    let mut run = after_an_outage();
+    start(&mut run, &[WITNESS, ABSENT]);
+    run.fall(WITNESS, true);
+    run.nodes[WITNESS].back_at = None;
+    start(&mut run, &[OLD]);
+    assert!(!assert_refused(run));
+}
+
+#[test]
+fn a_machine_with_an_old_clock_that_starts_cut_off_never_votes() {
+    let mut run = after_an_outage();
+    start(&mut run, &[WITNESS, ABSENT]);
+    set_cut(&run, &[WITNESS, ABSENT], true);
+    run.world.set_wall_offset_ms(run.nodes[OLD].machine, -15_000);
+    start(&mut run, &[OLD]);
+    run.world.run_for(Duration::from_secs(10));
+    assert!(run.listens(OLD));
+    set_cut(&run, &[ABSENT], false);
+    run.world.run_for(COMPARED);
+    assert_eq!(has_key(&mut run, OLD), None);
+    run.world.set_wall_offset_ms(run.nodes[OLD].machine, 0);
+    start(&mut run, &[]);
+    assert!(!assert_refused(run));
+}
+
+/// This is the limit that `guarantees.md` names.
+#[test]
+fn a_folder_that_meets_no_witness_votes_and_raises_the_alarm_when_one_returns() {
+    let mut run = after_an_outage();
+    start(&mut run, &[OLD, ABSENT]);
+    assert_eq!(has_key(&mut run, ABSENT), Some(false));
+    start(&mut run, &[WITNESS]);
+    assert_eq!(has_key(&mut run, ABSENT), Some(true));
+    assert!(assert_refused(run));
+}
