@@ -32,6 +32,7 @@ use ringkv_engine::folder::recover::{NodeConfig, NodeStore, exists, remove_all};
 use ringkv_engine::format::Identity;
 use ringkv_engine::offline::at_rest::AtRest;
 use ringkv_engine::offline::verify_folder::{Damage, FolderReport, verify_folder};
+use ringkv_engine::wal::end::LOG_END;
 use ringkv_engine::wal::replay::WalReader;
 use ringkv_engine::wal::segments::segment_number;
 use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
@@ -191,7 +192,7 @@ pub(crate) async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfi
     store.commit(io).await?;
     engine.void_vnodes(&Vec::from_iter(0..store.vnodes()), |namespace, _| !is_of_database(namespace), 0).await?;
     engine.close().await?;
-    for entry in io.list(&store.shard_dir(0)).await?.iter().filter(|entry| segment_number(&entry.name).is_some()) {
+    for entry in io.list(&store.shard_dir(0)).await?.iter().filter(|entry| entry.name == LOG_END || segment_number(&entry.name).is_some()) {
         io.remove(&store.shard_dir(0).join(&entry.name)).await?;
     }
     Start { node: me, applied: EntryId { term: 0, index: 1 }, ..Start::default() }.write(io, root).await?;

@@ -8,6 +8,7 @@
 //! One failure is different: a copy-on-write file system can run out of space even in a preallocated segment. The whole group is then
 //! rewritten at the same offset until that succeeds. No later group is written before, so a failed write leaves at most a torn tail.
 
+pub mod end;
 pub mod log;
 pub(crate) mod plan;
 pub mod replay;
@@ -22,13 +23,14 @@ use super::format::wal::{
     start_payload,
 };
 use super::{EngineError, Planted, Seq, is_disk_full};
+use crate::wal::end::LogEnd;
 use crate::wal::replay::WalReader;
 use crate::wal::segments::{Ring, Segment, prepare};
 use ringkv_base::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_io::executor::signal::{Signal, race};
 use ringkv_io::{Boxed, Class, Io};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -133,6 +135,9 @@ struct Inner {
     work: Signal,
     /// Raised when records have become durable, or the log has stopped.
     progress: Signal,
+    /// Set and raised when the writer has written its last group.
+    is_written_out: Cell<bool>,
+    written_out: Signal,
 }
 
 struct State {
@@ -218,17 +223,16 @@ impl Wal {
                 torn_blocks: reader.plan.torn.map_or(0, |(_, blocks)| blocks),
                 segments: reader.segments.len(),
             };
-            let state = RefCell::new(State::from(reader, &config));
-            let planted = io.planted();
-            let inner = Inner { io: io.clone(), dir: dir.to_owned(), config, planted, state, work: Signal::new(), progress: Signal::new() };
-            let inner = Rc::new(inner);
+            let state = RefCell::new(State::from(reader.segments, &reader.plan, &report, &config));
+            let (dir, planted, (work, progress, is_written_out, written_out)) = (dir.to_owned(), io.planted(), Default::default());
+            let inner = Rc::new(Inner { io: io.clone(), dir, config, planted, state, work, progress, is_written_out, written_out });
             if inner.state.borrow().ring.room_blocks() == 0 {
                 match inner.prepare_one().await {
                     Err(error) if is_disk_full(&error) => inner.state.borrow_mut().disk_full = true,
                     other => other?,
                 }
             }
-            drop(io.spawn(Class::Foreground, inner.clone().run()));
+            drop(io.spawn(Class::Foreground, inner.clone().run(reader.end)));
             inner.prepare_ahead();
             Ok((Wal { inner }, report))
         })
@@ -430,19 +434,19 @@ impl Drop for Wal {
 }
 
 impl State {
-    fn from(found: WalReader, config: &WalConfig) -> State {
-        let mut ring = Ring { segments: found.segments, ..Ring::default() };
-        ring.current = found.plan.tail.map(|at| (at.segment, at.block));
+    fn from(segments: Vec<Segment>, plan: &plan::Plan, found: &WalReport, config: &WalConfig) -> State {
+        let mut ring = Ring { segments, ..Ring::default() };
+        ring.current = plan.tail.map(|at| (at.segment, at.block));
         ring.release(config.released);
         let number_next = ring.segments.iter().map(|s| s.number + 1).max().unwrap_or(1);
         State {
             ring,
-            lap_next: found.plan.lap_max + 1,
-            incarnation: found.plan.incarnation_max + 1,
+            lap_next: plan.lap_max + 1,
+            incarnation: plan.incarnation_max + 1,
             number_next,
             group_bytes_max: GROUP_BYTES_MAX.min((config.segment_bytes / BLOCK_BYTES - 1) * WAL_BLOCK_PAYLOAD_BYTES),
-            next: found.plan.last + 1,
-            durable: found.plan.last,
+            next: plan.last + 1,
+            durable: plan.last,
             urgent: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
@@ -585,7 +589,8 @@ impl State {
 
 impl Inner {
     /// The writer task. It writes one group at a time.
-    async fn run(self: Rc<Self>) {
+    async fn run(self: Rc<Self>, end: LogEnd) {
+        let following = self.io.spawn(Class::Foreground, end.follow(self.clone()));
         while let Some(launch) = self.next_launch().await {
             let last = launch.head.last();
             let ceiling = launch.ceiling;
@@ -599,6 +604,10 @@ impl Inner {
             self.state.borrow_mut().keep_payload(launch.payload);
             self.prepare_ahead();
         }
+        self.is_written_out.set(true);
+        self.written_out.raise();
+        self.progress.raise();
+        following.await;
         self.state.borrow_mut().ended = true;
         self.progress.raise();
     }

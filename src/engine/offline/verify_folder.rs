@@ -16,6 +16,7 @@ use crate::lsm::manifest::{self, CURRENT, FileBytes, State, read_file};
 use crate::lsm::tables::cache_id;
 use crate::space::room::RESERVE;
 use crate::table::verify::verify_table_from;
+use crate::wal::end::LOG_END;
 use crate::wal::replay::WalReader;
 use crate::wal::segments::segment_number;
 use ringkv_base::codec::Malformed;
@@ -196,7 +197,7 @@ impl Look<'_> {
             Some((state, manifest)) => {
                 self.name_tables(state);
                 self.log(layout.identity, &name, &entries, state.released).await;
-                let known = |entry: &str| entry == CURRENT || entry == manifest || entry == RESERVE || segment_number(entry).is_some();
+                let known = |entry: &str| [CURRENT, manifest, RESERVE, LOG_END].contains(&entry) || segment_number(entry).is_some();
                 for entry in entries.iter().filter(|entry| !known(&entry.name)) {
                     self.say(format!("{name}/{}: left over, {} bytes", entry.name, entry.bytes));
                 }

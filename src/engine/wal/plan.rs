@@ -4,7 +4,7 @@
 //! group
 //! which begins exactly where the last whole one ended was never acknowledged: it is what a crash left, cut at an earlier recovery.
 //! Damage followed by a group that begins later swallowed something that was acknowledged: an error with the place of the damage.
-//! Damage followed by nothing is a torn tail: cut, counted.
+//! Damage followed by nothing is a torn tail: cut, counted. The reader then compares the end with `LOG-END`.
 
 use crate::format::wal::BlockHead;
 

@@ -4,6 +4,7 @@ use crate::format::Identity;
 use crate::format::wal::{
     BadSegment, BlockHead, SegmentSeed, block_payload, check_segment_header, parse_block, parse_payload, segment_bytes,
 };
+use crate::wal::end::LogEnd;
 use crate::wal::plan::{Plan, PlannedGroup, Seen, SegmentScan};
 use crate::wal::segments::{Segment, segment_number};
 use crate::{EngineError, Planted};
@@ -25,6 +26,7 @@ pub struct WalReader {
     io: Io,
     pub(crate) segments: Vec<Segment>,
     pub(crate) plan: Plan,
+    pub(super) end: LogEnd,
     /// The highest clock ceiling that any replayed group says.
     pub(crate) ceiling: u64,
     pub(crate) records: u64,
@@ -84,12 +86,18 @@ impl WalReader {
             offset: u64::from(gap.at.block) * BLOCK_BYTES as u64,
             what: format!("the log goes on at sequence {} where {} is due", gap.found, gap.expected),
         })?;
+        let end = LogEnd::open(io, dir).await?;
+        if plan.last < end.durable {
+            let place = plan.torn.map_or((dir, 0), |(at, _)| (&segments[at.segment].path, u64::from(at.block) * BLOCK_BYTES as u64));
+            let what = format!("the log ends at record {}, but it was durable up to record {}", plan.last, end.durable);
+            return Err(EngineError::Corrupt { file: place.0.display().to_string(), offset: place.1, what });
+        }
         for (segment, (scan, &last)) in segments.iter_mut().zip(scans.iter().zip(&plan.last_of)) {
             (segment.lap, segment.last) = (scan.lap(), last);
         }
         let io = io.clone();
         let (next, payload, buf, buf_of) = (0, Vec::new(), None, (0, 0));
-        Ok(WalReader { io, segments, plan, ceiling: 0, records: 0, bytes: 0, released, next, payload, buf, buf_of })
+        Ok(WalReader { io, segments, plan, end, ceiling: 0, records: 0, bytes: 0, released, next, payload, buf, buf_of })
     }
 
     /// Of so many parts of the groups, of about equal length, only one is read.

@@ -4,6 +4,7 @@ use super::*;
 use crate::format::wal::{LogRecord, SegmentSeed, VnodesRecord, parse_payload, parse_record};
 use crate::offline::pieces::{FoundGroup, group_payload, segment_blocks, whole_groups};
 use crate::store::deltas::Expander;
+use crate::wal::end::LogEnd;
 use crate::wal::plan::Seen;
 use ringkv_io::File;
 
@@ -13,7 +14,7 @@ pub(super) struct FoundLog {
     /// In order of sequence: which segment, and where.
     groups: Vec<(usize, FoundGroup)>,
     released: u64,
-    /// The greatest sequence that any block names.
+    /// The greatest sequence that any block or `LOG-END` names.
     pub last: u64,
 }
 
@@ -42,7 +43,7 @@ impl Salvage<'_> {
             log.groups.extend(whole_groups(&seen).into_iter().filter(|group| group.head.last() > released).map(|group| (segment, group)));
             log.segments.push((file, open, seed));
         }
-        log.last = any_newer;
+        log.last = any_newer.max(LogEnd::open(self.io, source).await.map_or(0, |end| end.durable));
         log.groups.sort_by_key(|(_, group)| (group.head.first, group.head.lap, group.head.incarnation));
         self.say_gaps(&log, released, &damaged, core);
         log
