@@ -249,7 +249,8 @@ async fn send_snapshot(
         for at in (0..bytes).step_by(PART_BYTES) {
             let len = PART_BYTES.min((bytes - at) as usize).next_multiple_of(BLOCK_BYTES);
             let permit = io.permit(len as u64, Urgency::Paced).await;
-            let part = io.read(&file, at, len).await?;
+            // The scrub finds out whether that is damage. This replica then hands over to a sound one.
+            let part = io.read(&file, at, len).await.inspect_err(|_| replica.engine().scrub_soon())?;
             drop(permit);
             Part::Bytes(&part).send(replica, stream).await?;
             replica.copies.borrow_mut().insert(to, 100 * (sent + at) / all);

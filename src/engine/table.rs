@@ -4,6 +4,7 @@
 //! lookups of one block that is not in the cache share one read.
 
 pub mod block;
+pub(crate) mod disk;
 pub mod filter;
 pub(crate) mod front;
 pub(crate) mod iter;
@@ -24,6 +25,7 @@ use super::format::lz4;
 use super::format::table::{Bad, FOOTER_BYTES, Footer, HEADER_BYTES, Header, Properties, Stored, unseal, unseal_block};
 use super::format::table_index::{BlockRef, TableIndex};
 use crate::table::block::{Block, BlockCache, BlockKey, CellBuf};
+use crate::table::disk::OnDisk;
 use crate::table::filter::Filter;
 use crate::table::front::{Front, Hold};
 use crate::table::writer::TableInfo;
@@ -42,9 +44,6 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 pub(crate) use stats::{Cause, TableStats};
-
-/// Bytes of one read while a table is opened.
-const OPEN_READ_BYTES: u64 = 256 * 1024;
 
 pub(super) fn bump(counter: &Cell<u64>, by: u64) {
     counter.set(counter.get() + by);
@@ -131,18 +130,16 @@ impl Table {
         let name = path.display().to_string();
         let file = io.open(path, how).await?;
         let bytes = io.size(&file).await?;
-        let short = |at: u64| EngineError::corrupt(&name, at, Malformed("the table ends too early"));
+        let disk = OnDisk { io, file: &file, path: &name };
         let tail_at = bytes.saturating_sub(1) / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-        let tail = io.read(&file, tail_at, BLOCK_BYTES).await?;
-        let tail_bytes = tail.get(..(bytes - tail_at) as usize).ok_or_else(|| short(tail_at))?;
-        let head = io.read(&file, 0, BLOCK_BYTES).await?;
-        let header = Header::parse(head.get(..HEADER_BYTES).ok_or_else(|| short(0))?).map_err(|bad| bad.at(&name, 0))?;
+        let tail = disk.read_range(tail_at, bytes).await?;
+        let header = Header::parse(&disk.read_range(0, HEADER_BYTES as u64).await?).map_err(|bad| bad.at(&name, 0))?;
         let footer_at = bytes.saturating_sub(FOOTER_BYTES as u64);
-        let footer = Footer::parse(tail_bytes, bytes).map_err(|bad| bad.at(&name, footer_at))?;
+        let footer = Footer::parse(&tail, bytes).map_err(|bad| bad.at(&name, footer_at))?;
         if footer.salt != header.salt {
             return Err(EngineError::corrupt(&name, footer_at, Malformed("header and footer are of different tables")));
         }
-        let meta = read_range(io, &file, footer.filter, footer.end).await?.ok_or_else(|| short(footer.filter))?;
+        let meta = disk.read_range(footer.filter, footer.end).await?;
         let section = |from: u64, to: u64| {
             let sealed = &meta[(from - footer.filter) as usize..(to - footer.filter) as usize];
             unseal(sealed, header.salt, from).map_err(|bad| bad.at(&name, from))
@@ -163,14 +160,14 @@ impl Table {
             range if range.is_empty() => None,
             Range { start, end } => {
                 let sealed = match start.checked_sub(tail_at) {
-                    Some(within) => tail_bytes[within as usize..(end - tail_at) as usize].to_vec(),
-                    None => read_range(io, &file, start, end).await?.ok_or_else(|| short(start))?,
+                    Some(within) => tail[within as usize..(end - tail_at) as usize].to_vec(),
+                    None => disk.read_range(start, end).await?,
                 };
                 let content = unseal(&sealed, header.salt, start).map_err(|bad| bad.at(&name, start))?;
                 Some(parse_key_index(content, &footer).map_err(at(start))?)
             }
         };
-        stats.note_read(Cause::Open, (tail.len() + head.len() + meta.len()) as u64 + u64::from(footer.key_index_bytes));
+        stats.note_read(Cause::Open, (2 * BLOCK_BYTES + meta.len()) as u64 + u64::from(footer.key_index_bytes));
         let (stats, flights) = (stats.clone(), RefCell::default());
         let (first, last) = (properties.first.clone(), properties.last.clone());
         let info = TableInfo::new(footer.bytes, properties.counts, first, last, properties.bounds.iter());
@@ -201,6 +198,16 @@ impl Table {
 
     pub(super) fn bad(&self, offset: u64, bad: Bad) -> EngineError {
         self.marked(bad.at(&self.path, offset))
+    }
+
+    fn on_disk(&self) -> OnDisk<'_> {
+        OnDisk { io: &self.io, file: &self.file, path: &self.path }
+    }
+
+    /// See `OnDisk::read_again`. The result is the block alone, in whole blocks of the disk.
+    async fn read_again(&self, error: std::io::Error, at: &BlockRef) -> Result<Buf, EngineError> {
+        let span = at.offset / BLOCK_BYTES as u64 * BLOCK_BYTES as u64..at.end().next_multiple_of(BLOCK_BYTES as u64);
+        self.on_disk().read_again(error, span, at.offset).await.map_err(|error| self.marked(error))
     }
 
     /// Marks the table for a rewrite if the error is damage.
@@ -405,7 +412,10 @@ impl Table {
         let _hold = Hold::new(&self.front, at.offset);
         self.stats.note_read(cause, bytes as u64);
         let permit = self.permit(cause, bytes as u64).await;
-        let (buf, _) = self.io.begin_read(&self.file, start, self.io.buf_to_fill(bytes), permit).await?;
+        let buf = match self.io.begin_read(&self.file, start, self.io.buf_to_fill(bytes), permit).await {
+            Ok((buf, _)) => buf,
+            Err(error) => Box::pin(self.read_again(error, at)).await?,
+        };
         Ok(match self.unseal_in(&buf, start, at)? {
             Stored::Raw(content) => lone(content).map_or_else(|| Landed::Block(Block::copied(content)), Landed::Lone),
             Stored::Packed(packed) => {
@@ -457,21 +467,6 @@ impl Drop for Landing<'_> {
         self.flight.is_over.set(true);
         self.flight.wakers.take().into_iter().for_each(Waker::wake);
     }
-}
-
-/// The bytes of a range of a file; None where the file is shorter.
-pub(super) async fn read_range(io: &Io, file: &File, from: u64, to: u64) -> Result<Option<Vec<u8>>, EngineError> {
-    let mut bytes = Vec::with_capacity((to - from) as usize);
-    let mut at = from / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-    while at < to {
-        let len = (to - at).min(OPEN_READ_BYTES).next_multiple_of(BLOCK_BYTES as u64);
-        let buf = io.read(file, at, len as usize).await?;
-        let (start, end) = (from.saturating_sub(at) as usize, (to - at).min(len) as usize);
-        let Some(part) = buf.get(start..end) else { return Ok(None) };
-        bytes.extend_from_slice(part);
-        at += len;
-    }
-    Ok(Some(bytes))
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 use ringkv_base::limits::is_of_database;
 use ringkv_base::limits::{CORES_MAX, DATABASES};
 use ringkv_engine::EngineError;
-use ringkv_engine::folder::recover::{LAYOUT, exists, remove_all};
+use ringkv_engine::folder::recover::{exists, remove_all};
+use ringkv_engine::format::layout::LAYOUT;
 use ringkv_keyspace::places::volume_of;
 use ringkv_peers::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER, DatabasesBridge};
 use ringkv_quorum::cluster::Cluster;

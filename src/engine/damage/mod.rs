@@ -1,6 +1,6 @@
 //! Damage in tables: how it is found, what it costs, and how it ends.
 //!
-//! 1. Any reader that meets a bad checksum fails, and marks the table. The `scrub` reads the tables that nobody else does.
+//! 1. Any reader that meets a bad checksum or sector fails, and marks the table. The `scrub` reads the tables that nobody else does.
 //! 2. The merge loop writes a marked table anew without its bad blocks (`rewrite`). The same edit of the manifest records their ranges of
 //!    keys as `lost`. From then on reads of those keys fail, unless the keys were written again.
 //! 3. The engine's owner gets the range from other replicas (`restore`), or the operator accepts the loss.

@@ -4,7 +4,7 @@
 use super::lost::{LostRange, position_below, position_of};
 use crate::format::block::{BlockCursor, BlockView};
 use crate::format::manifest::{Edit, TableRecord};
-use crate::format::table::{Bounds, Header, Properties};
+use crate::format::table::{Bounds, Header};
 use crate::format::{is_chunked, parse_place};
 use crate::lsm::levels::TableRef;
 use crate::lsm::tables::{Memory, NewTable, Output, Tables, cache_id, or_full, prefix_of};
@@ -12,9 +12,9 @@ use crate::offline::pieces::{Piece, TablePieces};
 use crate::store::repair::TokenRange;
 use crate::table::{Cause, Table, breathe};
 use crate::{Engine, EngineError};
-use ringkv_base::record::{Kind, NAMESPACE_SYSTEM, Version};
+use ringkv_base::record::{Kind, NAMESPACE_SYSTEM, NamespaceId, Version};
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 
 /// A core stops when so many rewrites in a row meet new damage. Then its disk or its memory is failing.
@@ -23,6 +23,8 @@ const FAILURES_MAX: u32 = 5;
 const RANGES_MAX: usize = 4096;
 /// So many lost namespaces fit into one edit of the manifest.
 const NAMESPACES_MAX: u32 = 1 << 14;
+/// And so many lost vnodes of namespaces.
+const PAIRS_MAX: usize = 1 << 17;
 
 /// The bad blocks of a table.
 #[derive(Default)]
@@ -85,10 +87,9 @@ impl Holes {
     }
 
     /// All namespaces that the holes may touch. None: they are too many.
-    fn whole_namespaces(&self) -> Option<Vec<LostRange>> {
+    fn namespaces(&self) -> Option<RangeInclusive<NamespaceId>> {
         let ((first, _), (last, _)) = (position_of(&self.places.first()?.start), position_below(&self.places.last()?.end));
-        let whole = |namespace| LostRange { tokens: TokenRange { namespace, first: 0, last: u64::MAX }, newest: Version::MAX };
-        (last.saturating_sub(first) < NAMESPACES_MAX).then(|| (first..=last).map(whole).collect())
+        (last.saturating_sub(first) < NAMESPACES_MAX).then_some(first..=last)
     }
 
     /// Whether this is a piece of a large string that a hole cuts through. It is of no use, and would hide an older, whole string.
@@ -135,12 +136,11 @@ impl Tables {
 }
 
 impl Tables {
-    /// The ranges that this core loses with some blocks of a table.
-    fn lost_with(&self, (record, properties): (&TableRecord, &Properties), holes: &Holes, owns: &dyn Fn(u32) -> bool) -> Vec<LostRange> {
+    /// The ranges that this core loses with some blocks of a table. `held` are its vnodes that the table has, or may have.
+    fn lost_with(&self, record: &TableRecord, holes: &Holes, held: impl Iterator<Item = Bounds>) -> Vec<LostRange> {
         let (state, mut lost) = (self.manifest().state(), Vec::new());
-        for Bounds { namespace, vnode, greatest: newest, .. } in properties.bounds.iter() {
-            let counts = owns(vnode) && record.start_of(vnode).is_some();
-            if !counts || record.seqs.1 < state.vnodes.get(namespace, vnode).drop_seq {
+        for Bounds { namespace, vnode, greatest: newest, .. } in held {
+            if record.start_of(vnode).is_none() || record.seqs.1 < state.vnodes.get(namespace, vnode).drop_seq {
                 continue;
             }
             let whole = TokenRange::of_vnode(namespace, vnode, self.config.vnodes);
@@ -156,6 +156,18 @@ impl Tables {
             }
         }
         lost
+    }
+
+    /// The same for a table that no longer says which vnodes and versions it has. None: no other node could bring the ranges back.
+    fn lost_by_manifest(&self, record: &TableRecord, holes: &Holes) -> Option<Vec<LostRange>> {
+        let namespaces = holes.namespaces()?;
+        if self.config.is_replica {
+            let whole = |namespace| LostRange { tokens: TokenRange { namespace, first: 0, last: u64::MAX }, newest: Version::MAX };
+            return Some(namespaces.map(whole).collect());
+        }
+        let vnodes = self.config.replicated_vnodes.as_ref().filter(|vnodes| vnodes.len() * namespaces.clone().count() <= PAIRS_MAX)?;
+        let of = |namespace| vnodes.iter().map(move |&vnode| Bounds { namespace, vnode, least: Version::ZERO, greatest: Version::MAX });
+        Some(self.lost_with(record, holes, namespaces.flat_map(of)))
     }
 }
 
@@ -182,7 +194,7 @@ impl Engine {
     async fn try_rewrite(&self, table: &TableRef<Table>) -> Result<(), EngineError> {
         let (core, tables, record) = (&self.core, &self.core.tables, &table.record);
         let holes = Holes::find(table).await?;
-        let lost = || tables.lost_with((record, table.table.properties()), &holes, &|vnode| core.owns(vnode));
+        let lost = || tables.lost_with(record, &holes, table.table.properties().bounds.iter().filter(|bounds| core.owns(bounds.vnode)));
         let is_of_notes = |lost: &LostRange| lost.tokens.namespace == NAMESPACE_SYSTEM;
         let has_notes = lost().iter().any(is_of_notes) && self.store_notes().await?;
         let mut output = tables.output((record.level, record.run), record.seqs, record.entries);
@@ -217,8 +229,8 @@ fn report(tables: &Tables, why: &str, lost: &[LostRange]) {
 /// At a start: replaces a table that does not open because of `why`. The next start removes the old file, which other cores may share.
 ///
 /// # Errors
-/// `why` if a block is bad, and so are the index, which finds the others, or the properties, which name its vnodes. A replica
-/// of a database goes on even then. Of the disk.
+/// `why` if a block is bad, and so are the index, which finds the others, or the properties, which name its vnodes. A node
+/// of a cluster goes on even then. Of the disk.
 pub(crate) async fn rebuild(tables: &Tables, record: &TableRecord, why: EngineError) -> Result<Vec<NewTable>, EngineError> {
     let salt = Header::new(tables.manifest().identity(), cache_id(record.id)).salt;
     let Ok(pieces) = TablePieces::read(&tables.io, &tables.config.dir.join(record.id.file_name()), Some(salt)).await else {
@@ -228,9 +240,9 @@ pub(crate) async fn rebuild(tables: &Tables, record: &TableRecord, why: EngineEr
     let lost = match &pieces.properties {
         _ if holes.places.is_empty() => Vec::new(),
         Ok(properties) if pieces.index.is_ok() && pieces.salt(None) == Some(salt) => {
-            tables.lost_with((record, properties), &holes, &|_| true)
+            tables.lost_with(record, &holes, properties.bounds.iter())
         }
-        _ => match holes.whole_namespaces().filter(|_| tables.config.is_replica) {
+        _ => match tables.lost_by_manifest(record, &holes) {
             Some(lost) => lost,
             None => return Err(why),
         },

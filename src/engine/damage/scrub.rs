@@ -10,17 +10,13 @@ use crate::lsm::tables::cache_id;
 use crate::store::Core;
 use crate::table::{Cause, Table, breathe};
 use crate::{Engine, EngineError};
-use ringkv_base::codec::Malformed;
 use ringkv_base::time::{WallMs, hlc_ms};
-use ringkv_io::disk::trouble::is_of_the_medium;
 use std::rc::Rc;
 use std::time::Duration;
 
 const PERIOD_MS: u64 = 6 * 24 * 3_600_000;
 /// How often tables are looked for whose moment has come. A start looks back twice as far, for what the last life has left undone.
 const DUE_EVERY: Duration = Duration::from_secs(1800);
-/// One failed read is no damage.
-const TRIES_OF_A_TAIL: u32 = 4;
 const ORDERS_EVERY: Duration = Duration::from_secs(1);
 
 /// Whether a table's moment lies after `since_ms`, and not after `now_ms`.
@@ -70,25 +66,10 @@ async fn scrub(core: &Core, seat: &Seat, id: TableId) -> Result<(), EngineError>
     let (mut paid, mut got) = (stats.read_bytes(Cause::Scrub), stats.read_bytes(Cause::Lookup));
     let table_bytes = core.tables.tree().tables().map(|table| table.record.bytes).sum();
     seat.with(|row| row.table_bytes = table_bytes);
-    // A rewrite makes these parts again from the entries.
-    let marked = |error| match error {
-        EngineError::Io(error) if is_of_the_medium(&error) => table.corrupt(0, Malformed("the disk cannot read its index or deadlines")),
-        other => table.marked(other),
-    };
-    let read_tail = async || {
-        Table::open_any(&core.io, &file.path, 0, &Rc::default()).await?;
-        let mut deadlines = table.expiring(0);
-        while deadlines.next_until(WallMs::MAX).await?.is_some() {
-            breathe(&core.io).await;
-        }
-        Ok(())
-    };
-    for tries_left in (0..TRIES_OF_A_TAIL).rev() {
-        match read_tail().await {
-            Err(EngineError::Io(_)) if tries_left > 0 => {}
-            Err(error) => return Err(marked(error)),
-            Ok(()) => break,
-        }
+    Table::open_any(&core.io, &file.path, 0, &Rc::default()).await.map_err(|error| table.marked(error))?;
+    let mut deadlines = table.expiring(0);
+    while deadlines.next_until(WallMs::MAX).await?.is_some() {
+        breathe(&core.io).await;
     }
     let keys = table.key_index.is_some().then(|| table.iter(found.start(), None).without_values());
     for mut iter in keys.into_iter().chain([table.iter(found.start(), None)]).map(|iter| iter.because(Cause::Scrub)) {

@@ -32,9 +32,14 @@ impl Machine {
 
     /// One life of the engine. A loss of power ends it.
     fn live<T: 'static>(&self, life: impl AsyncFnOnce(&Engine, &Care, &Machine) -> T + 'static) -> T {
+        self.live_as(false, life)
+    }
+
+    fn live_as<T: 'static>(&self, is_in_cluster: bool, life: impl AsyncFnOnce(&Engine, &Care, &Machine) -> T + 'static) -> T {
+        let config = EngineConfig { begun_is_over_ms: is_in_cluster.then_some(3_600_000), ..EngineConfig::new(0, 32 << 20, 1) };
         let (machine, care) = (self.clone(), Arc::new(Care::default()));
         let ended = on(&self.0, self.1, |io| async move {
-            let engine = open_alone(&io, EngineConfig { care: Some(care.clone()), ..EngineConfig::new(0, 32 << 20, 1) }).await;
+            let engine = open_alone(&io, EngineConfig { care: Some(care.clone()), ..config }).await;
             engine.resize_caches(0).await;
             let ended = life(&engine, &care, &machine).await;
             assert_eq!(engine.stopped(), None);
@@ -236,5 +241,60 @@ fn a_scrub_takes_one_failed_read_for_no_damage() {
         world.faults(*machine, |faults| *faults = Faults::default());
         scrub(engine, care).await;
         assert_eq!((care.condition().damaged_tables, care.take_news()), (0, Vec::new()));
+    });
+}
+
+#[test]
+fn a_bad_sector_in_any_part_of_a_table_is_damage_for_whoever_meets_it_first() {
+    for (section, restarts) in (0..8).flat_map(|section| [(section, false), (section, true)]) {
+        let machine = Machine::new(1);
+        let (model, found) = machine.live(async move |engine, care, machine| {
+            let mut model = Model::new();
+            fill(engine, &mut Prng::new(1), 1, &mut model).await;
+            let table = engine.core.tables.tree().tables().next().cloned().unwrap();
+            let it = &table.table.footer;
+            let offset = [it.volatile / 2, it.volatile, it.filter, it.index, it.properties, it.end, it.bytes - 20, 0][section];
+            machine.0.spoil(machine.1, &table.file.path, offset).unwrap();
+            if !restarts {
+                for name in model.keys() {
+                    assert!(engine.read_value(key(name), 0).await.err().is_none_or(|error| error.is_damage()), "section {section}");
+                }
+                let mut deadlines = table.table.expiring(0);
+                while let Some(_entry) =
+                    deadlines.next_until(u64::MAX).await.inspect_err(|error| assert!(error.is_damage())).unwrap_or(None)
+                {}
+                assert!(section > 1 || table.table.damage.get().is_some(), "section {section}: a get or the expiry meets it");
+                drop((deadlines, table));
+                scrub(engine, care).await;
+            }
+            (model, care.condition().damaged_tables)
+        });
+        // The first block has the node's own records, and only a running node has a copy of those.
+        if section < 7 || !restarts {
+            machine.live_as(true, async move |engine, care, _| {
+                scrub(engine, care).await;
+                assert_eq!(found + care.condition().damaged_tables, 1, "section {section}");
+                assert!(refused(engine, &model).await.len() < model.len() / 2, "section {section}");
+            });
+        }
+    }
+}
+
+#[test]
+fn a_node_of_a_cluster_starts_on_half_a_table_and_loses_the_rest_of_its_range() {
+    let machine = Machine::new(1);
+    let model = machine.live(async |engine, _, _| {
+        let mut model = Model::new();
+        fill(engine, &mut Prng::new(1), 1, &mut model).await;
+        let table = engine.core.tables.tree().tables().next().cloned().unwrap();
+        engine.core.io.resize(&table.table.file, table.record.bytes / 2).await.unwrap();
+        engine.core.io.sync(&table.table.file).await.unwrap();
+        model
+    });
+    machine.live_as(true, async move |engine, _, _| {
+        let lost = refused(engine, &model).await.len();
+        assert!((1..model.len()).contains(&lost), "{lost} keys are refused");
+        let vnode_of = |token| ringkv_base::record::vnode_of(token, 16);
+        assert!(engine.lost_ranges().iter().all(|lost| vnode_of(lost.tokens.first) == vnode_of(lost.tokens.last)));
     });
 }

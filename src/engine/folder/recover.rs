@@ -14,7 +14,7 @@
 use crate::EngineError;
 use crate::folder::moving::Moving;
 use crate::format::Identity;
-use crate::format::layout::{BadLayout, Layout, Lineage, layout_block, parse_layout};
+use crate::format::layout::{BadLayout, LAYOUT, Layout, Lineage, layout_block, parse_layout};
 use crate::format::manifest::{Level, Part, TableId, TableRecord};
 use crate::lsm::levels::TableFile;
 use crate::lsm::manifest::{self, State, read_file};
@@ -31,7 +31,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-pub const LAYOUT: &str = "LAYOUT";
 /// What a folder that this program does not know needs.
 pub(crate) const LATER_LAYOUT: &str = "a later version of the data folder";
 const LAYOUT_NEW: &str = "LAYOUT.new";

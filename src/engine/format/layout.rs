@@ -8,6 +8,7 @@ use ringkv_base::checksum::checksum;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{BLOCK_BYTES, CLUSTER_VERSION_MIN, CORES_MAX, cluster_version};
 
+pub const LAYOUT: &str = "LAYOUT";
 const MAGIC: [u8; 8] = *b"RINGKVLO";
 const BYTES: usize = 64;
 

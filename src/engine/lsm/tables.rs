@@ -73,6 +73,8 @@ pub(crate) struct TablesConfig {
     pub care: Option<Arc<Care>>,
     /// The tables of a database's replica: a copy replaces them all if any range is lost.
     pub is_replica: bool,
+    /// In a cluster: the vnodes of this core, whose lost ranges other nodes can bring back.
+    pub replicated_vnodes: Option<Vec<u32>>,
     /// A sync of the folder of tables failed, whichever shard asked for it: names that were waiting are lost, and no later sync says so.
     pub is_folder_lost: Arc<AtomicBool>,
 }

@@ -46,6 +46,7 @@ fn config(dir: &str, table_bytes: u64) -> TablesConfig {
         block_bytes: 1024,
         packs_databases: true,
         is_replica: false,
+        replicated_vnodes: None,
         is_folder_lost: Default::default(),
     }
 }

@@ -7,7 +7,7 @@ mod log;
 mod table;
 
 use crate::EngineError;
-use crate::folder::recover::LAYOUT;
+use crate::format::layout::LAYOUT;
 use crate::format::layout::{BadLayout, Layout, parse_layout};
 use crate::format::manifest::{self, Edit, TableId, TableRecord};
 use crate::format::{Identity, parse_cell, parse_place, unescape};

@@ -11,8 +11,8 @@ use crate::format::table::{FOOTER_BYTES, Footer, HEADER_BYTES, Header, Propertie
 use crate::format::table_index::{BlockRef, TableIndex};
 use crate::format::wal::{BlockHead, GroupHead, SegmentSeed, block_payload, parse_block};
 use crate::format::{parse_cell, parse_place};
+use crate::table::disk::OnDisk;
 use crate::table::filter::Filter;
-use crate::table::read_range;
 use crate::wal::plan::Seen;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
@@ -139,15 +139,12 @@ impl TablePieces {
         let name = path.display().to_string();
         let file = io.open(path, OpenHow::Read).await?;
         let bytes = io.size(&file).await?;
-        let header = match read_range(io, &file, 0, (HEADER_BYTES as u64).min(bytes)).await {
-            Ok(head) => Header::parse(&head.unwrap_or_default()).map_err(|bad| bad.at(&name, 0)),
-            Err(error) => Err(error),
-        };
+        let disk = OnDisk { io, file: &file, path: &name };
+        let header = disk.read_range(0, (HEADER_BYTES as u64).min(bytes)).await;
+        let header = header.and_then(|head| Header::parse(&head).map_err(|bad| bad.at(&name, 0)));
         let footer_at = bytes.saturating_sub(FOOTER_BYTES as u64);
-        let footer = match read_range(io, &file, footer_at, bytes).await {
-            Ok(tail) => Footer::parse(&tail.unwrap_or_default(), bytes).map_err(|bad| bad.at(&name, footer_at)),
-            Err(error) => Err(error),
-        };
+        let footer = disk.read_range(footer_at, bytes).await;
+        let footer = footer.and_then(|tail| Footer::parse(&tail, bytes).map_err(|bad| bad.at(&name, footer_at)));
         let missing = || EngineError::corrupt(&name, footer_at, Malformed("not found without the footer"));
         let (filter, index, properties) = (Err(missing()), Err(missing()), Err(missing()));
         let mut pieces = TablePieces { name: name.clone(), bytes, header, footer, filter, index, properties, io: io.clone(), file };
@@ -175,9 +172,12 @@ impl TablePieces {
         header.or(self.footer.as_ref().ok().map(|footer| footer.salt)).or(given)
     }
 
+    fn on_disk(&self) -> OnDisk<'_> {
+        OnDisk { io: &self.io, file: &self.file, path: &self.name }
+    }
+
     async fn section(&self, from: u64, to: u64, salt: u64) -> Result<Vec<u8>, EngineError> {
-        let sealed = read_range(&self.io, &self.file, from, to).await?;
-        let sealed = sealed.ok_or_else(|| EngineError::corrupt(&self.name, from, Malformed("the table ends too early")))?;
+        let sealed = self.on_disk().read_range(from, to).await?;
         unseal(&sealed, salt, from).map(<[u8]>::to_vec).map_err(|bad| bad.at(&self.name, from))
     }
 
@@ -300,15 +300,13 @@ impl BlockWalk<'_> {
     async fn range(&mut self, from: u64, to: u64) -> Result<&[u8], EngineError> {
         let has = |(start, bytes): &(u64, Vec<u8>)| *start <= from && to <= start + bytes.len() as u64;
         if !has(&self.window) {
-            let (io, file) = (&self.pieces.io, &self.pieces.file);
             let ahead = (from + READ_BYTES as u64).min(self.pieces.bytes).max(to);
-            let mut read = read_range(io, file, from, ahead).await;
-            if !matches!(read, Ok(Some(_))) && ahead > to {
+            let mut read = self.pieces.on_disk().read_range(from, ahead).await;
+            if read.is_err() && ahead > to {
                 // One bad sector does not take its neighbours along.
-                read = read_range(io, file, from, to).await;
+                read = self.pieces.on_disk().read_range(from, to).await;
             }
-            let short = || EngineError::corrupt(&self.pieces.name, from, Malformed("the table ends too early"));
-            self.window = (from, read?.ok_or_else(short)?);
+            self.window = (from, read?);
         }
         let at = (from - self.window.0) as usize;
         Ok(&self.window.1[at..at + (to - from) as usize])

@@ -12,7 +12,8 @@
 
 use crate::EngineError;
 use crate::compaction::pick::Policy;
-use crate::folder::recover::{LATER_LAYOUT, LAYOUT, TABLES, shard_name};
+use crate::folder::recover::{LATER_LAYOUT, TABLES, shard_name};
+use crate::format::layout::LAYOUT;
 use crate::format::layout::{BadLayout, Layout, layout_block, parse_layout};
 use crate::format::manifest::{Edit, Level, Part, TableId, TableRecord};
 use crate::format::place_namespace_token;
@@ -239,6 +240,7 @@ impl Salvage<'_> {
             block_bytes: BLOCK_BYTES,
             packs_databases: true,
             is_replica: false,
+            replicated_vnodes: None,
             is_folder_lost: Default::default(),
         };
         let cache = Rc::new(BlockCache::new(1 << 20, 0));

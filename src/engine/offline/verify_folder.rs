@@ -6,9 +6,9 @@
 //! files that are gone; each names file and offset. **Unread** is what cannot be judged: I/O errors, and files of a later format.
 
 use crate::EngineError;
-use crate::folder::recover::{LAYOUT, TABLES, shard_name};
+use crate::folder::recover::{TABLES, shard_name};
 use crate::format::Identity;
-use crate::format::layout::{BadLayout, Layout, parse_layout};
+use crate::format::layout::{BadLayout, LAYOUT, Layout, parse_layout};
 use crate::format::manifest::TableId;
 use crate::format::table::Header;
 use crate::format::wal::{LogRecord, parse_record};

@@ -359,6 +359,9 @@ pub(crate) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
         packs_databases: config.packs_databases,
         care: config.care.clone(),
         is_replica: false,
+        replicated_vnodes: config
+            .begun_is_over_ms
+            .map(|_| (0..store.vnodes()).filter(|vnode| store.owner(*vnode) == config.core).collect()),
         is_folder_lost: store.is_folder_lost(),
     }
 }

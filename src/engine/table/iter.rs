@@ -10,12 +10,10 @@ use crate::format::table_index::{BlockRef, TableIndex};
 use crate::format::{behind_key, is_chunked, lead_of};
 use crate::table::block::{Block, BlockCache};
 use crate::table::front::Hold;
-use crate::table::{Cause, Table, read_range};
-use ringkv_base::codec::Malformed;
+use crate::table::{Cause, Table};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::time::WallMs;
 use ringkv_io::disk::budget::Permit;
-use ringkv_io::disk::trouble::is_of_the_medium;
 use ringkv_io::memory::buffer::Buf;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::{Future, poll_fn};
@@ -38,7 +36,6 @@ const BLOCKS_AHEAD: usize = 40;
 const FIRST_BLOCKS_AHEAD: u32 = 4;
 /// A larger block holds mostly one value, so a reader of keys does not cache it.
 const CACHED_BYTES_MAX: u32 = 16 * 1024;
-const TRIES_OF_A_BLOCK: u32 = 2;
 
 type Reading = Pin<Box<dyn Future<Output = std::io::Result<(Buf, usize)>>>>;
 
@@ -131,20 +128,6 @@ impl Table {
             cache: None,
             cached: None,
         }
-    }
-
-    /// Reads one block after a longer read has failed. It is damaged if it fails again and again while another place of the file is
-    /// read well. So a disk that fails as a whole costs no keys.
-    async fn read_alone(&self, block: &BlockRef, span: Range<u64>) -> Result<Buf, EngineError> {
-        for _ in 0..TRIES_OF_A_BLOCK {
-            match self.io.read(&self.file, span.start, (span.end - span.start) as usize).await {
-                Err(error) if is_of_the_medium(&error) => {}
-                read => return Ok(read?),
-            }
-            let elsewhere = if span.start > 0 { 0 } else { (self.footer.bytes - 1) / BLOCK_BYTES as u64 * BLOCK_BYTES as u64 };
-            self.io.read(&self.file, elsewhere, BLOCK_BYTES).await?;
-        }
-        Err(self.corrupt(block.offset, Malformed("the disk cannot read this block")))
     }
 
     /// Cells that will expire, from deadline `from_ms` on, in order of deadlines.
@@ -481,11 +464,11 @@ impl TableIter {
             None => read.reading.await,
         };
         let buf = match done {
-            Err(error) if is_of_the_medium(&error) => {
+            Ok((buf, _)) => buf,
+            Err(error) => {
                 (read.end, self.read_bytes) = (first.end().next_multiple_of(BLOCK_BYTES as u64), READ_BYTES_MIN);
-                Box::pin(self.table.read_alone(first, read.start..read.end)).await?
+                Box::pin(self.table.read_again(error, first)).await?
             }
-            done => done?.0,
         };
         self.chunk = Some((read.start, buf));
         // The next read begins with the first block that does not lie in this one as a whole.
@@ -591,8 +574,7 @@ impl Expiring {
         let Some(page) = table.properties.pages.get(self.page) else { return Ok(()) };
         let end = self.offset + u64::from(page.bytes);
         table.stats.note_read(Cause::Expiry, page.bytes.into());
-        let sealed = read_range(&table.io, &table.file, self.offset, end).await?;
-        let sealed = sealed.ok_or_else(|| table.corrupt(self.offset, Malformed("the table ends too early")))?;
+        let sealed = table.on_disk().read_range(self.offset, end).await.map_err(|error| table.marked(error))?;
         let content = unseal(&sealed, table.header.salt, self.offset).map_err(|bad| table.bad(self.offset, bad))?.to_vec();
         self.loaded = Some((content, VolatileAt::default()));
         self.page += 1;

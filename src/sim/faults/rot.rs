@@ -18,17 +18,19 @@ pub(crate) const MENDED: &str = "damage mended";
 /// A restart met damage in the node's own records before a scrub did. The message names `replace`.
 const BEYOND_MENDING: &str = "damaged node replaced";
 
-/// Flips bits in the tables below a folder. Returns false if there are none.
+/// Flips bits in the tables below a folder, or makes sectors of them unreadable. Returns false if there are none.
 pub(crate) fn flip_bits(world: &World, machine: MachineId, folder: &str, prng: &mut Prng) -> bool {
     let mut tables = world.tree(machine).into_iter().collect::<Vec<(String, u64)>>();
     tables.retain(|(name, bytes)| name.starts_with(folder) && name.ends_with(".table") && *bytes > 0);
     if tables.is_empty() {
         return false;
     }
+    let has_bad_sectors = prng.one_in(3);
     for _ in 0..prng.between(1, 20) {
         let (name, bytes) = prng.pick(&tables).expect("there are some");
+        let (path, offset) = (Path::new(name), prng.below(*bytes));
         // Where nothing was written there is nothing to flip.
-        let _ = world.rot(machine, Path::new(name), prng.below(*bytes));
+        let _ = if has_bad_sectors { world.spoil(machine, path, offset) } else { world.rot(machine, path, offset) };
     }
     true
 }
