@@ -17,6 +17,8 @@ use ringkv_io::{Boxed, File, Io};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+/// The name of the file in which a node of a cluster keeps its lives.
+pub const STANDING: &str = "STANDING";
 /// The bytes of a slot before its record.
 pub const HEAD_BYTES: usize = 20;
 /// A slot counts as damaged when so many reads of it fail.

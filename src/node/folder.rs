@@ -6,6 +6,7 @@ use ringkv_base::time::Mono;
 use ringkv_config::{Config, exit, in_shell};
 use ringkv_engine::folder::live_files::LiveFiles;
 use ringkv_engine::folder::recover::lasting_parts;
+use ringkv_engine::in_place::STANDING;
 use ringkv_io::disk::folder::{HeldFolder, Purpose, Watch, hold};
 use ringkv_io::disk::private::make_private;
 use ringkv_io::{disk::trouble, host};
@@ -65,7 +66,8 @@ fn keep_private(data: &Path) -> std::io::Result<()> {
     let names = host::names(data)?;
     // The folder of a replica has a suffix while it is made or removed.
     let is_of_replica = |name: &&String| name.split('.').next().and_then(group_in).is_some();
-    let others = names.iter().filter(is_of_replica).map(|name| data.join(name)).chain([data.join(SNAPSHOTS_FOLDER)]);
+    let others =
+        names.iter().filter(is_of_replica).map(|name| data.join(name)).chain([SNAPSHOTS_FOLDER, STANDING].map(|name| data.join(name)));
     let outcomes = Vec::from_iter(lasting_parts(data, &names).0.into_iter().chain(others).map(|part| make_private(&part)));
     outcomes.into_iter().collect()
 }

@@ -605,7 +605,7 @@ impl Run {
         // In a cluster the dead are forgotten by floors alone (rules G1 to G6).
         (engine.writer, engine.forget_after_ms, engine.begun_is_over_ms) = (id as u16, None, Some(self.pace.begun_is_over_ms()));
         engine.doubts_wall_clock = true;
-        engine.care = (self.setup.planted != Some(Planted::DamageStopsCore)).then(Arc::default);
+        engine.care = self.has_scrubs().then(Arc::default);
         if self.is_merging_often {
             (engine.policy.level0_runs, engine.policy.direct_share) = (1, 0.0);
         }

@@ -178,6 +178,7 @@ def runbook(given: argparse.Namespace) -> None:
     east.run("put", "order-5", "paid", "--namespace", "carts", "--level", "each_quorum")
     east.nodes[0].kill()
     shutil.rmtree(east.nodes[0].data)
+    east.nodes[0].site.order_founding()
     east.nodes[0].restart().await_answers("all")
     output(*rejoin)
     wait_for("east has its keys again", lambda: get(east, "order-5"))

@@ -47,9 +47,9 @@ class Rules(unittest.TestCase):
         hosts = plan([member(1, ""), new(2), new(3), new(4)], "deploy", 4)["hosts"]
         self.assertEqual([host["settings"].get("founders") for host in hosts.values()], [FOUNDERS] * 3 + [None])
 
-    def test_only_a_first_host_alone_gets_the_order_to_found(self) -> None:
-        for count, orders in ((1, [True]), (3, [False] * 3)):
-            hosts = plan([new(node) for node in range(1, count + 1)], "deploy", count)["hosts"]
+    def test_an_only_founder_gets_the_order_to_found(self) -> None:
+        for cores, orders in ((["1", "1-2", "1-3"], [True, False, False]), (["1-2"] * 3, [False] * 3)):
+            hosts = plan([new(node, cores=its) for node, its in enumerate(cores, 1)], "deploy", 3)["hosts"]
             self.assertEqual([host["founds"] for host in hosts.values()], orders)
 
     def test_founders_begin_anew_only_if_none_has_stored_anything(self) -> None:

@@ -11,8 +11,10 @@ use crate::format::layout::LAYOUT;
 use crate::format::layout::{BadLayout, Layout, parse_layout};
 use crate::format::manifest::{self, Edit, TableId, TableRecord};
 use crate::format::{Identity, parse_cell, parse_place, unescape};
+use crate::in_place::{InPlace, STANDING};
 use crate::lsm::manifest::{CURRENT, read_file};
 use crate::space::room::RESERVE;
+use crate::wal::end::{LOG_END, LogEnd};
 use ringkv_base::codec::Malformed;
 use ringkv_base::json::quote;
 use ringkv_base::limits::BLOCK_BYTES;
@@ -186,6 +188,7 @@ pub async fn inspect(io: &Io, path: &Path, options: Options) -> Result<Inspectio
         _ if name.starts_with("MANIFEST-") => tell_manifest(io, path, &name, &mut telling).await?,
         _ if name.starts_with(LAYOUT) => tell_layout(io, path, &mut telling).await?,
         _ if name.starts_with(CURRENT) => tell_current(io, path, &mut telling).await?,
+        _ if name == LOG_END || name == STANDING => tell_record(io, path, bytes, &mut telling).await?,
         _ if name == "lock" => telling.say(Line::new("lock").with("is", "held by the process that runs on this folder; nothing is in it")),
         _ if name == RESERVE => {
             telling.say(Line::new("reserve").with("is", "room for flushes and merges on a full disk; its content means nothing"))
@@ -246,6 +249,21 @@ async fn tell_current(io: &Io, path: &Path, telling: &mut Telling) -> Result<(),
             }
         }
         _ => telling.damaged(0, "names no manifest"),
+    }
+    Ok(())
+}
+
+/// A file of two slots. The engine does not know what the record of `STANDING` means.
+async fn tell_record(io: &Io, path: &Path, bytes: u64, telling: &mut Telling) -> Result<(), EngineError> {
+    let line = if let Some(dir) = path.parent().filter(|_| path.ends_with(LOG_END)) {
+        LogEnd::open(io, dir).await.map(|end| Line::new("log end").with("durable up to record", end.durable))
+    } else {
+        let opened = InPlace::open(io, path.to_owned(), (bytes as usize / 2).clamp(1, 1 << 20).next_multiple_of(BLOCK_BYTES)).await;
+        opened.map(|(_, record)| Line::new("standing").with("bytes", record.map_or(0, |record| record.len() as u64)))
+    };
+    match line {
+        Err(error) if error.is_damage() => telling.error("record", &error),
+        line => telling.say(line?),
     }
     Ok(())
 }

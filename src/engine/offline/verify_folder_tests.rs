@@ -196,8 +196,9 @@ fn a_flipped_bit_is_reported_with_its_file_or_changes_nothing_that_a_node_reads(
     // (kind, damage told, harmless, torn)
     let mut kinds: BTreeMap<&str, (u32, u32, u32)> = BTreeMap::new();
     for (path, bytes) in files(&world, machine) {
-        let kind =
-            ["LAYOUT", "CURRENT", "MANIFEST", "wal", "table"].into_iter().find(|kind| path.rsplit('/').next().unwrap().contains(kind));
+        let kind = ["LAYOUT", "CURRENT", "MANIFEST", "LOG-END", "wal", "table"]
+            .into_iter()
+            .find(|kind| path.rsplit('/').next().unwrap().contains(kind));
         let (kind, len) = (kind.unwrap_or_else(|| panic!("{path}")), bytes.len() as u64);
         // Headers densely; then in steps that meet every block of the log and of the manifest's written part; one-off places by chance.
         let step = if kind == "table" { 1499 } else { 4099 };
@@ -217,9 +218,7 @@ fn a_flipped_bit_is_reported_with_its_file_or_changes_nothing_that_a_node_reads(
             } else if torn {
                 assert!(kind == "MANIFEST" || kind == "wal", "{path} at {at}: {report:?}");
                 counts.2 += 1;
-                for (log, sound) in all(&world, machine).logs.iter().zip(&sound.logs).filter(|_| kind == "wal") {
-                    assert!(sound.starts_with(log), "only an end is cut");
-                }
+                assert!(kind != "wal" || all(&world, machine).logs == sound.logs, "{path} at {at}: a closed log has lost its end");
             } else {
                 assert_eq!(all(&world, machine), sound, "{path} at {at}");
                 counts.1 += 1;
@@ -228,11 +227,13 @@ fn a_flipped_bit_is_reported_with_its_file_or_changes_nothing_that_a_node_reads(
         }
     }
     // LAYOUT and CURRENT are checked to the last byte; the others have padding, and ends that may be torn.
+    // LOG-END has two copies, so one bit does it no harm.
+    assert!(kinds.remove("LOG-END").is_some_and(|counts| counts.0 == 0 && counts.1 > 10));
     assert!(kinds.len() == 5 && kinds.values().all(|counts| counts.0 > 10), "{kinds:?}");
     for kind in ["LAYOUT", "CURRENT"] {
         assert_eq!((kinds[kind].1, kinds[kind].2), (0, 0), "{kinds:?}");
     }
-    assert!(kinds["wal"].2 > 0 && kinds["MANIFEST"].2 > 0, "{kinds:?}");
+    assert!(kinds["MANIFEST"].2 > 0, "{kinds:?}");
     assert_eq!(all(&world, machine), sound);
 }
 
@@ -247,14 +248,14 @@ fn a_file_that_is_gone_is_reported() {
         on(&world, machine, move |io| async move { io.remove(Path::new(&gone)).await }).expect("no crash").unwrap();
         let report = verify(&world, machine);
         let name = path.strip_prefix("/data/").unwrap();
-        if name.contains("/wal-") {
-            // A segment has no name in any list: the sequences show what is missing, unless it held nothing, or the end.
+        if name.contains("/wal-") || name.ends_with("LOG-END") {
+            // No list names these files. The sequences show what is missing.
             if report.damage.is_empty() {
-                let logs = all(&world, machine).logs;
-                assert!(logs.iter().zip(&sound.logs).all(|(log, sound)| sound.starts_with(log)), "{path}");
+                assert_eq!(all(&world, machine), sound, "{path}");
             } else {
-                let shard = name.split('/').next().unwrap();
-                assert!(report.damage[0].file.starts_with(shard) && report.damage[0].what.contains("is due"), "{report:?}");
+                let (shard, first) = (name.split('/').next().unwrap(), &report.damage[0]);
+                let is_gap = first.what.contains("is due") || first.what.contains("the log ends");
+                assert!(first.file.starts_with(shard) && is_gap, "{report:?}");
             }
             continue;
         }

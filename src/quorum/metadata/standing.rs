@@ -8,7 +8,7 @@ use ringkv_cluster::liveness::registry::Members;
 use ringkv_cluster::standing::{RECORD_BYTES_MAX, Record, SetBack, Standing, Start, decode_lives, encode_lives};
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
-use ringkv_engine::in_place::{HEAD_BYTES, InPlace};
+use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
 use ringkv_io::executor::signal::{all, race};
 use ringkv_io::{Boxed, Class, SocketAddr};
 use ringkv_peers::dial::ask_witness;
@@ -21,7 +21,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-const FILE: &str = "STANDING";
 const SLOT_BYTES: usize = (HEAD_BYTES + RECORD_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
 /// The position rises this often. A copy of a running node is noticed only if a later position was told.
 const POSITION_EVERY: Duration = Duration::from_millis(500);
@@ -46,8 +45,8 @@ impl Keeper {
     /// The folder was refused before; damage; of the disk, unless it is only full.
     pub fn open<'a>(cluster: &'a Rc<Cluster>, data: &'a Path) -> Boxed<'a, Result<Keeper, StartFailure>> {
         Box::pin(async move {
-            let (file, stored) = InPlace::open(&cluster.io, data.join(FILE), SLOT_BYTES).await?;
-            let stored = stored.map(|bytes| Record::decode(&bytes)).transpose().map_err(|what| EngineError::corrupt(FILE, 0, what))?;
+            let (file, stored) = InPlace::open(&cluster.io, data.join(STANDING), SLOT_BYTES).await?;
+            let stored = stored.map(|bytes| Record::decode(&bytes)).transpose().map_err(|what| EngineError::corrupt(STANDING, 0, what))?;
             let (name, restores, is_empty) = (cluster.io.random_u64(), cluster.key.restores(), cluster.engine.last() == 0);
             *cluster.standing.lock() =
                 Standing::begin(stored, Start { node: cluster.me, name, restores, is_empty, planted: cluster.planted });
@@ -119,8 +118,8 @@ impl Keeper {
             let is_time = cluster.io.now() >= next_at;
             if is_time || cluster.standing.lock().is_due() {
                 if let Err(error) = self.store().await {
-                    cluster.notice(0, FILE, || {
-                        format!("{FILE} cannot be written, so no node that has restarted gets a link: {}", error.explain())
+                    cluster.notice(0, STANDING, || {
+                        format!("{STANDING} cannot be written, so no node that has restarted gets a link: {}", error.explain())
                     });
                     cluster.io.sleep(ERROR_PAUSE).await;
                 } else if self.refusal().is_err() && !cluster.standing.lock().is_due() {

@@ -115,7 +115,10 @@ impl Run {
         }
         self.say("scrub").map(drop)?;
         self.world.run_for(2 * KNOWN);
-        self.check_status(keys, &[])?;
+        // Only a scrub tells the status of damage that no read has met.
+        if self.has_scrubs() {
+            self.check_status(keys, &[])?;
+        }
         if it.dead.len() > 1 && self.prng.one_in(2) {
             self.order(format!("leave {}", ids_of(&it.dead)), LEAVE);
         }

@@ -133,6 +133,12 @@ fn name_each_quorum(run: &mut Run) -> [Option<ClientError>; 4] {
 #[ignore = "full tier"]
 fn a_new_cluster_takes_each_quorum_at_once() {
     let mut run = new_cluster();
+    let get = async |quiet: &mut Quiet| quiet.ask(NAMESPACE_DEFAULT, Command::Get { key: b"key" }).await.unwrap().err();
+    // A node that is ready may still lack its links.
+    assert!((0..500).any(|_| {
+        run.world.run_for(Duration::from_millis(1));
+        !matches!(at(&mut run, 0, Level::Quorum, get), Some(ClientError::Unavailable { .. }))
+    }));
     let errors = name_each_quorum(&mut run);
     assert!(errors.iter().all(Option::is_none), "{errors:?}");
 }

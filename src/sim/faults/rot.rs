@@ -82,9 +82,12 @@ impl Run {
         }
     }
 
+    pub(crate) fn has_scrubs(&self) -> bool {
+        self.setup.planted != Some(Planted::DamageStopsCore)
+    }
+
     /// A node that is not dead, and not known to be sound.
     pub(crate) fn rotten_node(&self) -> Option<usize> {
-        let scrubs = self.setup.planted != Some(Planted::DamageStopsCore);
-        self.nodes.iter().position(|node| scrubs && node.rotten_until.is_some() && !node.is_dead)
+        self.nodes.iter().position(|node| self.has_scrubs() && node.rotten_until.is_some() && !node.is_dead)
     }
 }
