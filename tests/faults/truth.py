@@ -78,6 +78,10 @@ def dead_node() -> None:
     lost.kill()
     for node in others:
         node.await_line(f"{name} is down")
+    # Keys that only the dead node has would come back.
+    refused = attempt(built(), "ns", "empty", "default", "--yes", "--port", others[0].port)
+    assert refused.returncode == 1 and "--level quorum" in refused.stderr, refused
+    others[0].tool("ns", "empty", "default", "--yes", "--level", "quorum")
     lost.restart()
     for node in others:
         node.await_line(f"(?s){name} is down.*{name} is up again")

@@ -3,7 +3,7 @@
 use super::calls::{Home, ask, run};
 use super::{Namespace, TOGETHER_MAX, connect, plain, say};
 use ringkv_client::ClientConfig;
-use ringkv_wire::command::{Command, Condition, Delete, WriteOptions};
+use ringkv_wire::command::{Command, Condition, Delete, Level, LevelsAsked, WriteOptions};
 
 /// `progress` is told of each so many keys.
 const PROGRESS_KEYS: usize = 1_000_000;
@@ -18,7 +18,9 @@ pub fn empty_namespace(config: &ClientConfig, name: &str, progress: &mut dyn FnM
         return ask(&mut client, &home, &[b"flushdb"])?.map(drop).map_err(|error| format!("{home} cannot be emptied: {}", say(error)));
     };
     plain::need_all_keys(config, row)?;
-    plain::each_key(config, row, &mut |client, keys| {
+    // A key that was put at `one` may be on any single replica.
+    let levels = config.levels.or(LevelsAsked { read: Some(Level::All), write: None });
+    plain::each_key(&ClientConfig { levels, ..config.clone() }, row, &mut |client, keys| {
         for some in keys.chunks(TOGETHER_MAX) {
             let deletes =
                 some.iter().map(|key| Command::Delete(Delete { key, condition: Condition::Always, write: WriteOptions::default() }));

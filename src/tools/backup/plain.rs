@@ -122,11 +122,12 @@ impl Namespace {
         let (mut client, mut found) = (self.client.with_level(self.level), Vec::new());
         let mut pipeline = client.pipeline();
         vnodes.clone().for_each(|vnode| _ = pipeline.add(scan_of(vnode, b"")));
-        let pages = pipeline.run();
+        let (pages, name) = (pipeline.run(), &self.name);
+        let advice = if self.level == Level::All { "; `--level quorum` needs only a majority" } else { "" };
         for (vnode, page) in vnodes.zip(pages) {
             let mut keys = BTreeSet::new();
             scan(&mut client, (vnode, self.keys_max), page, &mut keys)
-                .map_err(|error| format!("vnode {vnode} of {} has too few replicas that answer; the last error: {error}", self.name))?;
+                .map_err(|error| format!("vnode {vnode} of {name} has too few replicas that answer; the last error: {error}{advice}"))?;
             found.extend(keys);
         }
         Ok(found)
