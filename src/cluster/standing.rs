@@ -11,10 +11,14 @@
 //! 2. The node writes `next_record` whenever `is_due`, and at least once a second. It calls `on_stored` when that is durable.
 //! 3. Both ends of a new link send `introduction`, and `check` the other's. They then call `meet`, and wait until `has_stored`.
 //! 4. Nodes send each other `testimony` now and then, and `hear` it. So a witness need not answer itself.
+//!
+//! The chain vouches only for the record. So the record vouches for the rest of the folder: the owner of each log calls `note_log` while
+//! it runs, and `lacks_records` before it uses the log again.
 
 use crate::coordinator::Planted;
+use crate::groups::GroupId;
 use ringkv_base::codec::{Malformed, Reader};
-use ringkv_base::limits::NODES_MAX;
+use ringkv_base::limits::{CORES_MAX, NODES_MAX, VNODES_DEFAULT};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -24,8 +28,10 @@ const CHAIN_MAX: usize = 1024;
 const FOLDERS_MAX: usize = 2 * NODES_MAX;
 /// An introduction has at most so many lives of its receiver.
 const INTRODUCED_MAX: usize = 64;
+/// A folder has at most a log for each core, and one for each group.
+const LOGS_MAX: usize = CORES_MAX + VNODES_DEFAULT as usize;
 /// The bound of a stored record.
-pub const RECORD_BYTES_MAX: usize = 5 * 8 + CHAIN_MAX * 16 + FOLDERS_MAX * 48;
+pub const RECORD_BYTES_MAX: usize = 7 * 8 + (CHAIN_MAX + LOGS_MAX) * 16 + FOLDERS_MAX * 48;
 /// The name of a folder that had data before it had a chain. It may be a copy of any folder of its node.
 const ANY_FOLDER: u64 = 0;
 
@@ -73,6 +79,25 @@ struct Witnessed {
     heard: Moment,
 }
 
+/// A log of the data folder.
+#[derive(Clone, Copy, Debug)]
+pub enum Log {
+    Replica(GroupId),
+    Core(u16),
+}
+
+/// The keys of the cores' logs begin here.
+const CORE_KEYS: u64 = 1 << 16;
+
+impl Log {
+    fn key(self) -> u64 {
+        match self {
+            Log::Replica(group) => group.into(),
+            Log::Core(core) => CORE_KEYS + u64::from(core),
+        }
+    }
+}
+
 /// What the data folder stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
@@ -83,18 +108,24 @@ pub struct Record {
     is_refused: bool,
     /// The first moment of each life, oldest first.
     chain: VecDeque<Moment>,
+    /// Of the folder's layout. In another one, the logs of the cores begin anew.
+    generation: u64,
+    /// A durable record of each log, by `Log::key`.
+    logs: BTreeMap<u64, u64>,
     /// By node and folder.
     others: BTreeMap<(u64, u64), Witnessed>,
 }
 
 impl Record {
-    /// All fields are `u64`: restores, folder, position, whether it is refused, the length of the chain, and its moments. Then come node,
-    /// folder and two moments for each folder of another node.
+    /// All fields are `u64`: restores, folder, position, whether it is refused, the length of the chain, and its moments. Then come the
+    /// generation, the number of logs, and key and record of each. The rest is node, folder and two moments for each folder of another
+    /// node.
     pub fn encode(&self) -> Vec<u8> {
         let words = |moment: &Moment| [moment.position, moment.name];
         let head = [self.restores, self.folder, self.position, self.is_refused.into(), self.chain.len() as u64];
         let others = self.others.iter().flat_map(|(&(node, folder), it)| [[node, folder], words(&it.met), words(&it.heard)]).flatten();
-        head.into_iter().chain(self.chain.iter().flat_map(words)).chain(others).flat_map(u64::to_le_bytes).collect()
+        let logs = [self.generation, self.logs.len() as u64].into_iter().chain(self.logs.iter().flat_map(|(key, record)| [*key, *record]));
+        head.into_iter().chain(self.chain.iter().flat_map(words)).chain(logs).chain(others).flat_map(u64::to_le_bytes).collect()
     }
 
     /// # Errors
@@ -103,14 +134,21 @@ impl Record {
         let reader = &mut Reader::new(bytes);
         let (restores, folder, position, is_refused) = (reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()? != 0);
         let chain: VecDeque<Moment> = (0..reader.u64()?).map(|_| read_moment(reader)).collect::<Result<_, _>>()?;
-        if chain.len() > CHAIN_MAX || position > u64::MAX / 2 {
-            return Err(Malformed("a chain that no node can have"));
+        let generation = reader.u64()?;
+        let logs: BTreeMap<u64, u64> = (0..reader.u64()?).map(|_| Ok((reader.u64()?, reader.u64()?))).collect::<Result<_, _>>()?;
+        if chain.len() > CHAIN_MAX || logs.len() > LOGS_MAX || position > u64::MAX / 2 {
+            return Err(Malformed("a record that no node can have"));
         }
         let mut others = BTreeMap::new();
         while !reader.is_empty() {
             others.insert((reader.u64()?, reader.u64()?), Witnessed { met: read_moment(reader)?, heard: read_moment(reader)? });
         }
-        Ok(Record { restores, folder, position, is_refused, chain, others })
+        Ok(Record { restores, folder, position, is_refused, chain, generation, logs, others })
+    }
+
+    /// Whether the folder has been that of a node among others.
+    pub fn knows_others(&self) -> bool {
+        !self.others.is_empty()
     }
 
     fn has_met(&self, life: &Life) -> bool {
@@ -125,6 +163,8 @@ pub struct Start {
     /// A random number.
     pub name: u64,
     pub restores: u16,
+    /// Of the folder's layout.
+    pub generation: u64,
     /// Nothing was ever stored in the data folder.
     pub is_empty: bool,
     pub planted: Option<Planted>,
@@ -145,6 +185,8 @@ pub struct Standing {
     record: Record,
     /// The last record of this life that is durable.
     stored: Option<Record>,
+    /// The last one that was given out for writing.
+    written: Option<Record>,
     has_linked: bool,
     set_back: Option<SetBack>,
 }
@@ -158,13 +200,16 @@ impl Standing {
             folder,
             ..Record::default()
         });
+        if std::mem::replace(&mut record.generation, start.generation) != start.generation {
+            record.logs.retain(|key, _| *key < CORE_KEYS);
+        }
         record.position += 1;
         if record.chain.len() == CHAIN_MAX {
             record.chain.pop_front();
         }
         record.chain.push_back(Moment { position: record.position, name: start.name });
         let set_back = record.is_refused.then_some(SetBack { may_have_voted: false });
-        Standing { node: start.node, planted: start.planted, record, stored: None, has_linked: false, set_back }
+        Standing { node: start.node, planted: start.planted, record, stored: None, written: None, has_linked: false, set_back }
     }
 
     /// Once this is set, the node must end, and never starts on this folder again.
@@ -191,11 +236,28 @@ impl Standing {
             others.pop_first();
         }
         self.record.position += 1;
-        self.record.clone()
+        self.written.insert(self.record.clone()).clone()
     }
 
     pub fn on_stored(&mut self, record: Record) {
         self.stored = Some(record);
+    }
+
+    /// The log is durable up to this record.
+    pub fn note_log(&mut self, log: Log, durable: u64) {
+        self.record.logs.insert(log.key(), durable);
+    }
+
+    /// The log was durable beyond its `last` record: it is gone, cut short, or from an older copy.
+    pub fn lacks_records(&self, log: Log, last: u64) -> bool {
+        self.record.logs.get(&log.key()).is_some_and(|durable| *durable > last)
+    }
+
+    /// Returns true once that is durable. Only then may the log be removed.
+    pub fn forget_log(&mut self, log: Log) -> bool {
+        self.record.logs.remove(&log.key());
+        // A write may be under way with a record from before the removal.
+        [&self.stored, &self.written].into_iter().flatten().all(|record| !record.logs.contains_key(&log.key()))
     }
 
     /// This node's life, and then the lives of the nodes that are meant. None: its own life is not durable yet, or it is refused.

@@ -75,6 +75,7 @@ pub use stutter::Steadiness;
 pub use supervisor::{ReplicaSize, Replicas, run_core};
 
 use ringkv_base::metrics::Report;
+use ringkv_engine::EngineError;
 use ringkv_io::Io;
 use ringkv_keyspace::readers::follower::Follower;
 use ringkv_peers::inbox::ReplicaInbox;
@@ -83,6 +84,7 @@ use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::flow::account::Account;
 use ringkv_runtime::plan::Plan;
 use ringkv_shard::front::shard::Shard;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -132,6 +134,15 @@ pub trait Host {
 
     /// The replica has stored a part of a copy, so a move that waits for it makes progress.
     fn note_copied(&self) {}
+
+    /// The replica's log is durable up to this record.
+    fn note_log(&self, _durable: u64) {}
+
+    /// # Errors
+    /// Damage: the log in this folder has had more than its `last` record.
+    fn check_log(&self, _root: &Path, _last: u64) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// Bugs that the simulator plants, to check its checker. They come only from `Io::planted`, so a serving node has none.

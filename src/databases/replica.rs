@@ -35,7 +35,7 @@ use ringkv_cluster::raft::seal::{Durable, Output, Promise, Sealed};
 use ringkv_engine::folder::recover::NodeStore;
 use ringkv_engine::wal::log::Journal;
 use ringkv_engine::wal::{NO_ROOM_AT_CLOSE, Wal, WalConfig};
-use ringkv_engine::{Engine, EngineError, Seq};
+use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
 use ringkv_io::Io;
 use ringkv_io::executor::signal::Signal;
 use ringkv_wire::relay::Status;
@@ -111,6 +111,17 @@ pub(crate) struct Replica {
     pub changed: Signal,
 }
 
+fn log_config(config: &EngineConfig, begun: &Start) -> WalConfig {
+    WalConfig {
+        identity: begun.identity(),
+        segment_bytes: config.wal_segment_bytes,
+        segments_max: config.wal_segments_max,
+        pending_bytes_max: config.wal_pending_bytes_max,
+        begins_short: config.is_shared,
+        released: begun.released,
+    }
+}
+
 impl Replica {
     /// Reads the folder, and applies what is known to be committed.
     ///
@@ -126,15 +137,8 @@ impl Replica {
         store.commit(io).await?;
         store.allow_changes(io).await?;
         let Recovered { group, places, reader } = folder::read_log(io, root, &begun).await?;
-        let log_config = WalConfig {
-            identity: begun.identity(),
-            segment_bytes: config.wal_segment_bytes,
-            segments_max: config.wal_segments_max,
-            pending_bytes_max: config.wal_pending_bytes_max,
-            begins_short: config.is_shared,
-            released: begun.released,
-        };
-        let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
+        let (log, _) = Wal::start(io, &root.join(LOG), log_config(config, &begun), reader).await?;
+        setup.host.check_log(root, log.last())?;
         let leases = Leases::new(io.read_clock(), begun.lives, setup.last_life != Ended::Founded && begun.lives > 1);
         let interval = Interval::new(&group, begun.lives, begun.is_marked);
         let (out, lease_acks, promises, pending, heard) = Default::default();

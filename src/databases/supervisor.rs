@@ -6,7 +6,8 @@ use super::stutter::{self, Pauses, Steadiness};
 use super::{Ended, Host, Setup, folder, live};
 use ringkv_base::metrics::Report;
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_engine::EngineConfig;
+use ringkv_cluster::standing::Log;
+use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::executor::signal::race;
 use ringkv_io::{Boxed, Class, Io};
 use ringkv_keyspace::readers::follower::Follower;
@@ -20,6 +21,7 @@ use ringkv_shard::front::shard::Shard;
 use ringkv_shard::start;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -145,7 +147,11 @@ impl Supervisor {
         race(living, stopping).await;
         self.node.registry.health.forget(endpoint_of(group));
         end().await;
-        if watcher.has_ended(group) {
+        let is_forgotten = || self.node.cluster.iter().all(|cluster| cluster.standing.lock().forget_log(Log::Replica(group)));
+        while watcher.has_ended(group) && !is_forgotten() && !common.is_ending() {
+            io.tick(LOOK_EVERY).await;
+        }
+        if watcher.has_ended(group) && is_forgotten() {
             self.peers.forget(group);
             setup.host.warn(&match folder::remove(io, &setup.plan.data).await {
                 Ok(()) => format!("partition {group} has ended without keys, so this node has removed its folder"),
@@ -220,6 +226,14 @@ impl Host for NodeHost {
 
     fn note_copied(&self) {
         self.core.peers.bridge.copied_at.store(self.core.shard.common.io.now().0, Ordering::Relaxed);
+    }
+
+    fn note_log(&self, durable: u64) {
+        self.core.shard.note_log(Log::Replica(self.group), durable);
+    }
+
+    fn check_log(&self, root: &Path, last: u64) -> Result<(), EngineError> {
+        self.core.shard.check_log(Log::Replica(self.group), root, last)
     }
 
     fn set_follower(&self, follower: &Rc<Follower>) {

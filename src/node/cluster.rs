@@ -24,10 +24,12 @@ use ringkv_control::gossip::{GossipFigures, GossipSetup, Warn, to_address};
 use ringkv_engine::folder::recover::{NodeConfig, NodeStore};
 use ringkv_engine::format::Identity;
 use ringkv_engine::format::layout::{Layout, parse_layout};
+use ringkv_engine::in_place::STANDING;
 use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
 use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::{Io, SocketAddr, host};
+use ringkv_quorum::metadata::standing;
 use ringkv_runtime::plan::ClusterPlan;
 use ringkv_runtime::plan::ForgetTimes;
 use ringkv_runtime::plan::StartFailure;
@@ -66,7 +68,7 @@ pub(super) struct Membership {
 impl Membership {
     /// Reads the key and settles the identity; a data folder that is not there yet is made. `wakers` are the shards'.
     pub(crate) fn prepare(config: &Config, backend: Backend, wakers: &Wakers, warn: &dyn Fn(&str)) -> Result<Option<Membership>, Failure> {
-        let Some(cluster) = &config.cluster else { return Ok(None) };
+        let Some(cluster) = &config.cluster else { return refuse_member(config, backend).map(|()| None) };
         let key = match &cluster.key_file {
             Some(path) => Key::new(&super::read_credential("cluster-key", path)?),
             None => {
@@ -198,6 +200,20 @@ fn layout_of(config: &Config, cluster: &ClusterConfig) -> Result<Option<Layout>,
         None if layout.is_copy && !cluster.restored => Err(Failure::new(exit::CONFIG, words::is_copy(node))),
         None => Ok(Some(layout)),
     }
+}
+
+/// A member that ran by itself would answer at `quorum` from one replica.
+fn refuse_member(config: &Config, backend: Backend) -> Result<(), Failure> {
+    let data = config.data.clone();
+    if !host::names(&data).is_ok_and(|names| names.iter().any(|name| name == STANDING)) {
+        return Ok(());
+    }
+    let stored = run_briefly(backend, |io| async move { standing::read(&io, &data).await.map(|(_, record)| record) })?;
+    if stored.map_err(|error| Failure::from(StartFailure::from(error).about(&config.data)))?.is_some_and(|record| record.knows_others()) {
+        let why = "the data folder is that of a member of a cluster: start the node with its --founders or --join";
+        return Err(Failure::new(exit::CONFIG, why.to_owned()));
+    }
+    Ok(())
 }
 
 /// Makes an empty data folder, on an executor that lives no longer than this.

@@ -30,6 +30,8 @@ pub struct Caller {
     pub cluster: u64,
     pub vnodes: u32,
     pub epoch: u64,
+    /// Of the cluster. A node of an older release gets no link.
+    pub version: u16,
     pub standing: Arc<SharedStanding>,
 }
 
@@ -178,7 +180,7 @@ async fn say_hello(
     nonce[..8].copy_from_slice(&one);
     nonce[8..].copy_from_slice(&two);
     let hello = PeerHello {
-        version_min: PEER_VERSION_MIN,
+        version_min: PEER_VERSION_MIN.max(caller.version),
         version_max: peer_version(),
         cluster: caller.cluster,
         vnodes: caller.vnodes,

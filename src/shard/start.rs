@@ -17,6 +17,7 @@ use ringkv_base::limits::{IDLE_TICK_MS, PEER_VERSION_MIN, VNODES_DEFAULT, cluste
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
 use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_cluster::standing::Log;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::words;
 use ringkv_engine::folder::recover::{NodeConfig, NodeStore, remove_all};
@@ -147,7 +148,9 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
+    let (core, last) = (io.core() as u16, engine.last());
     let shard = assemble(io, mailbox, plan, engine, &layout, None, None).await?;
+    let check_log = || shard.check_log(Log::Core(core), &layout.shard_dir(core), last);
     if shard.cluster.is_none() {
         shard.redis.crossing.load().await?;
     }
@@ -160,9 +163,10 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         agree_on_clocks(&shard, clock);
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
         let keeper = match &shard.cluster {
-            Some(cluster) => Some(standing::Keeper::open(cluster, &plan.data).await?),
+            Some(cluster) => Some(standing::Keeper::open(cluster, &plan.data, layout.generation()).await?),
             None => None,
         };
+        check_log()?;
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
         ringkv_quorum::metadata::users::load(&shard.common, plan.cluster.as_ref()).await?;
@@ -192,7 +196,8 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         loop {
             match next_mail(io, mailbox, plan).await? {
                 (_, Mail::Namespaces(table)) => shard.set_namespaces(table),
-                (_, Mail::Topology(topology)) => learn_topology(&shard, &topology),
+                // Core 0 has read `STANDING` by then.
+                (_, Mail::Topology(topology)) => check_log().map(|()| learn_topology(&shard, &topology))?,
                 (_, Mail::Serve { clock }) => break agree_on_clocks(&shard, clock),
                 (_, Mail::Opened(Err(why))) => return Err(StartFailure::Other(why)),
                 _ => {}
@@ -200,14 +205,19 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         }
     }
     mailbox.flush();
+    open_databases(io, &shard, plan).await?;
+    Ok(shard)
+}
+
+async fn open_databases(io: &Io, shard: &Rc<Shard>, plan: &Arc<Plan>) -> Result<(), StartFailure> {
     match shard.cluster.as_ref().zip(shard.peers()) {
         Some((cluster, peers)) => {
             adopt_databases(cluster, &peers.bridge, plan).await?;
             find_replicas(io, peers, plan).await?;
         }
-        None => replay_changes(&shard).await?,
+        None => replay_changes(shard).await?,
     }
-    Ok(shard)
+    Ok(())
 }
 
 /// Finds this core's replicas in the data folder. That comes before any stream, which would be told that there is none.

@@ -99,6 +99,7 @@ scripts! {
     sizes_alone: "python3 -m tests.faults.sizes counts alone sampled backups", [];
     sizes_in_a_cluster: "python3 -m tests.faults.sizes replicas", [];
     audit_log: "python3 -m tests.faults.tenants audit", [];
+    parts_of_a_folder: "python3 -m tests.faults.folders", [];
     figures_and_logs: "python3 -m tests.faults.truth", [];
     remedies_for_a_namespace: "python3 -m tests.faults.remedies", [];
     catch_up_after_a_return: "python3 -m tests.faults.catch_up return --short --rate 500", [];

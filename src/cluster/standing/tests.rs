@@ -22,7 +22,7 @@ impl Node {
 
     fn start_as(&mut self, name: u64, restores: u16, is_empty: bool) {
         let stored = self.disk.as_ref().map(|bytes| Record::decode(bytes).unwrap());
-        self.standing = Standing::begin(stored, Start { node: self.id, name, restores, is_empty, planted: None });
+        self.standing = Standing::begin(stored, Start { node: self.id, name, restores, generation: 1, is_empty, planted: None });
         assert!(self.standing.is_due() && self.standing.introduction(0).is_none(), "nobody hears of a life before it is durable");
         self.store();
     }
@@ -150,6 +150,8 @@ fn the_record_stays_within_its_bound_and_a_witness_of_a_dropped_life_proves_noth
         let lives = Vec::from_iter((0..FOLDERS_MAX as u64).map(|folder| Life { node, folder, moment: Moment { position: 1, name: 1 } }));
         one.standing.hear(&lives, |_| true);
     }
+    let logs = (0..CORES_MAX as u16).map(Log::Core).chain((0..VNODES_DEFAULT as u16).map(Log::Replica));
+    logs.for_each(|log| one.standing.note_log(log, 1));
     one.store();
     assert_eq!(one.disk.as_ref().unwrap().len(), RECORD_BYTES_MAX);
     assert!(one.standing.check(&two.standing.introduction(1).unwrap()));
@@ -185,4 +187,19 @@ fn only_a_folder_that_was_set_back_is_refused_and_every_witness_refuses_it() {
             assert!(nodes.iter().all(|node| !node.is_refused() || node.id == 0 && is_set_back), "seed {seed}");
         }
     }
+}
+
+#[test]
+fn a_log_must_reach_what_was_noted_until_it_is_forgotten_or_the_cores_change() {
+    let (mut node, logs) = (Node::new(1, 10), [Log::Core(0), Log::Replica(0), Log::Replica(300)]);
+    logs.iter().for_each(|log| node.standing.note_log(*log, 7));
+    node.store();
+    node.start(11);
+    assert!(logs.iter().all(|log| node.standing.lacks_records(*log, 6) && !node.standing.lacks_records(*log, 7)));
+    assert!(!node.standing.forget_log(Log::Replica(300)));
+    node.store();
+    assert!(node.standing.forget_log(Log::Replica(300)));
+    let stored = Record::decode(&node.disk.unwrap()).ok();
+    let standing = Standing::begin(stored, Start { node: 1, name: 12, restores: 0, generation: 2, is_empty: false, planted: None });
+    assert_eq!(logs.map(|log| standing.lacks_records(log, 0)), [false, true, false]);
 }

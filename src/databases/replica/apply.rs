@@ -239,6 +239,7 @@ impl Replica {
     pub(crate) async fn keep_noting_start(self: Rc<Replica>) {
         let is_mark_due = || self.wants_mark() != self.written.borrow().is_marked;
         while !self.is_over() {
+            self.setup.host.note_log(self.log.durable());
             if is_mark_due() {
                 self.change_mark().await.unwrap_or_else(|error| self.end(Over::Failed(error)));
                 continue;

@@ -382,6 +382,11 @@ impl NodeStore {
         })
     }
 
+    /// It rises when the number of cores changes.
+    pub fn generation(&self) -> u64 {
+        self.layout.generation
+    }
+
     /// A shard's folder.
     pub fn shard_dir(&self, core: u16) -> PathBuf {
         shard_dir(&self.data, self.layout.generation, core)

@@ -2,15 +2,16 @@
 
 use super::reach::Reach;
 use crate::cluster::Cluster;
+use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
 use ringkv_base::time::Mono;
 use ringkv_cluster::liveness::registry::Members;
-use ringkv_cluster::standing::{RECORD_BYTES_MAX, Record, SetBack, Standing, Start, decode_lives, encode_lives};
+use ringkv_cluster::standing::{Log, RECORD_BYTES_MAX, Record, SetBack, Standing, Start, decode_lives, encode_lives};
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
 use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
 use ringkv_io::executor::signal::{all, race};
-use ringkv_io::{Boxed, Class, SocketAddr};
+use ringkv_io::{Boxed, Class, Io, SocketAddr};
 use ringkv_peers::dial::ask_witness;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -43,13 +44,12 @@ impl Keeper {
     ///
     /// # Errors
     /// The folder was refused before; damage; of the disk, unless it is only full.
-    pub fn open<'a>(cluster: &'a Rc<Cluster>, data: &'a Path) -> Boxed<'a, Result<Keeper, StartFailure>> {
+    pub fn open<'a>(cluster: &'a Rc<Cluster>, data: &'a Path, generation: u64) -> Boxed<'a, Result<Keeper, StartFailure>> {
         Box::pin(async move {
-            let (file, stored) = InPlace::open(&cluster.io, data.join(STANDING), SLOT_BYTES).await?;
-            let stored = stored.map(|bytes| Record::decode(&bytes)).transpose().map_err(|what| EngineError::corrupt(STANDING, 0, what))?;
+            let (file, stored) = read(&cluster.io, data).await?;
             let (name, restores, is_empty) = (cluster.io.random_u64(), cluster.key.restores(), cluster.engine.last() == 0);
             *cluster.standing.lock() =
-                Standing::begin(stored, Start { node: cluster.me, name, restores, is_empty, planted: cluster.planted });
+                Standing::begin(stored, Start { node: cluster.me, name, restores, generation, is_empty, planted: cluster.planted });
             let mut keeper = Keeper { cluster: cluster.clone(), file };
             keeper.refusal()?;
             match keeper.store().await {
@@ -132,6 +132,39 @@ impl Keeper {
             }
             cluster.io.tick(LOOK_EVERY).await;
         }
+    }
+}
+
+/// The file of a data folder, and its record unless there is none yet.
+///
+/// # Errors
+/// Damage; of the disk.
+pub async fn read(io: &Io, data: &Path) -> Result<(InPlace, Option<Record>), EngineError> {
+    let (file, stored) = InPlace::open(io, data.join(STANDING), SLOT_BYTES).await?;
+    Ok((file, stored.map(|bytes| Record::decode(&bytes)).transpose().map_err(|what| EngineError::corrupt(STANDING, 0, what))?))
+}
+
+/// Call it after `Keeper::open`, and before the log in `dir` is used.
+///
+/// # Errors
+/// Damage: the log has had more than its `last` record.
+pub fn check_log(cluster: &Cluster, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
+    let what = Malformed("its log was longer when the node last ran, so a part of the data folder is gone or older than the rest");
+    if cluster.standing.lock().lacks_records(log, last) { Err(EngineError::corrupt(&dir.display().to_string(), 0, what)) } else { Ok(()) }
+}
+
+/// The next write of the record has this. Before that version, an older release may still remove a log without a word.
+pub fn note_log(cluster: &Cluster, log: Log, durable: u64) {
+    if cluster.node.has_version(STANDING_VERSION) {
+        cluster.standing.lock().note_log(log, durable);
+    }
+}
+
+/// Each core runs it for its own log.
+pub(crate) async fn keep_noting_log(cluster: Rc<Cluster>) {
+    while !cluster.is_ending() {
+        cluster.io.tick(POSITION_EVERY).await;
+        note_log(&cluster, Log::Core(cluster.io.core() as u16), cluster.engine.durable());
     }
 }
 

@@ -86,8 +86,8 @@ impl Cluster {
         let topology = self.topology();
         let cluster = topology.cluster();
         let vnodes = topology.vnodes();
-        let epoch = topology.epoch();
-        Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch, standing: self.standing.clone() }
+        let (epoch, version) = (topology.epoch(), topology.version());
+        Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch, version, standing: self.standing.clone() }
     }
 }
 

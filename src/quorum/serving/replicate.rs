@@ -153,6 +153,9 @@ impl Cluster {
                 hello.cluster
             ));
         }
+        if hello.version_max < topology.version() {
+            return Err(format!("the cluster is at version {}, which this node's release does not know", topology.version()));
+        }
         if hello.vnodes != topology.vnodes() {
             return Err(format!("this cluster has {} vnodes, not {}, and keeps them for its life", topology.vnodes(), hello.vnodes));
         }

@@ -5,10 +5,13 @@ use super::leaders::queue::Lanes;
 use super::size_limits::SizeLimits;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::WallMs;
+use ringkv_cluster::standing::Log;
 use ringkv_conflict::policy::Policy;
+use ringkv_engine::EngineError;
 use ringkv_peers::Peers;
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::Merging;
+use ringkv_quorum::metadata::standing;
 use ringkv_redis::Redis;
 use ringkv_runtime::Common;
 use ringkv_runtime::namespaces::{Namespace, NamespaceTable};
@@ -17,6 +20,7 @@ use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::command::{Namespace as WireNamespace, Request};
 use ringkv_wire::routes::Routes;
 use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -42,6 +46,17 @@ pub(crate) struct CachedRoutes {
 }
 
 impl Shard {
+    /// See `standing::note_log`. A lone node keeps no such record.
+    pub fn note_log(&self, log: Log, durable: u64) {
+        self.cluster.iter().for_each(|cluster| standing::note_log(cluster, log, durable));
+    }
+
+    /// # Errors
+    /// As `standing::check_log`.
+    pub fn check_log(&self, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
+        self.cluster.iter().try_for_each(|cluster| standing::check_log(cluster, log, dir, last))
+    }
+
     /// How many replicas databases and strict namespaces have, if there are so many nodes.
     pub(crate) fn group_size(&self) -> usize {
         self.cluster.as_ref().map_or(RF_DEFAULT, |cluster| cluster.topology().least_group_size())

@@ -36,8 +36,10 @@ fn restart_empty(run: &mut Run) {
 
 /// The standing of the first node in a new folder, whose writes take no time.
 fn standing_in_memory(io: &Io) -> Arc<SharedStanding> {
-    let (shared, start) =
-        (Arc::<SharedStanding>::default(), Start { node: 1, name: io.random_u64(), restores: 0, is_empty: true, planted: None });
+    let (shared, start) = (
+        Arc::<SharedStanding>::default(),
+        Start { node: 1, name: io.random_u64(), restores: 0, generation: 1, is_empty: true, planted: None },
+    );
     *shared.lock() = Standing::begin(None, start);
     let (standing, timer) = (shared.clone(), io.clone());
     drop(io.spawn(Class::Foreground, async move {
@@ -55,7 +57,8 @@ fn ask<T: 'static>(run: &mut Run, epoch: u64, encode: impl FnOnce(&mut Vec<u8>, 
     let (node, mut request) = (address(run.nodes[1].machine), Vec::new());
     encode(&mut request, Head { epoch, deadline_ms: 1_000 });
     let asked = run.converse("another node", move |io| async move {
-        let caller = Caller { me: 1, boot: 1, key: key(), cluster: CLUSTER, vnodes: VNODES, epoch, standing: standing_in_memory(&io) };
+        let caller =
+            Caller { me: 1, boot: 1, key: key(), cluster: CLUSTER, vnodes: VNODES, epoch, version: 0, standing: standing_in_memory(&io) };
         let Called { socket, .. } = call(&io, &caller, node, (2, 0), None).await.unwrap();
         io.send(&socket, request).await.unwrap();
         let (answer, mut reader) = (io.receive_chunk(&socket).await.unwrap().unwrap(), FrameReader::new(PEER_FRAME_BYTES_MAX));

@@ -1,0 +1,51 @@
+"""A member does not vote on a data folder that lacks a part, and does not run by itself."""
+
+import argparse
+import shutil
+from pathlib import Path
+
+from tests.harness.nodes import Node, cluster
+from tests.harness.processes import new_path, options, run_test, wait_for
+
+SHORTER = "its log was longer when the node last ran"
+
+
+def write_and_stop(node: Node) -> Path:
+    """Returns a copy of the folder."""
+    node.await_answers("all")
+    node.tool("put", "key", "value", "--level", "all")
+    node.tool("put", "key", "value", "--level", "all", "--database", 0)
+    # The node notes its logs as often as it writes this file.
+    seen: set[bytes] = set()
+
+    def is_noted() -> bool:
+        seen.add((node.data / "STANDING").read_bytes())
+        return len(seen) > 5
+
+    wait_for("the logs are noted", is_noted)
+    node.stop()
+    return Path(shutil.copytree(node.data, new_path("copy")))
+
+
+def check(_: argparse.Namespace) -> None:
+    node = cluster(3, "--vnodes", 16, "--memory", "128MiB")[0]
+    older = write_and_stop(node)
+    newest = write_and_stop(node.restart())
+    for part, source in (("g1-s0", older), ("databases", older), ("databases", None), ("databases/log", None)):
+        shutil.rmtree(node.data / part)
+        if source:
+            shutil.copytree(source / part, node.data / part)
+        for _start in range(2):
+            node.spawn()
+            node.await_line(f"{SHORTER}|its log is gone")
+            node.kill()
+        # The last life stays, because the other nodes may have met it.
+        shutil.rmtree(node.data / part.split("/")[0])
+        shutil.copytree(newest / part.split("/")[0], node.data / part.split("/")[0])
+    node.flags = [flag for flag in node.flags if not flag.startswith(("--founders", "--node-id", "--gossip", "--cluster-key"))]
+    node.spawn()
+    node.await_line("is that of a member of a cluster")
+
+
+if __name__ == "__main__":
+    run_test(check, options(__doc__))
