@@ -201,8 +201,6 @@ impl Report {
     }
 
     fn push(&mut self, meaning: &'static Meaning, labels: &[(&'static str, &str)], value: Value) {
-        debug_assert!(labels.iter().all(|(name, _)| is_name(name)), "labels of {}", meaning.name);
-        debug_assert!(is_name(meaning.name), "{}", meaning.name);
         let labels = labels.iter().map(|(name, text)| (*name, (*text).to_owned())).collect();
         self.samples.push(Sample { meaning, labels, value });
     }
@@ -211,6 +209,7 @@ impl Report {
     pub fn prometheus(&self) -> String {
         let mut families: BTreeMap<&str, Vec<&Sample>> = BTreeMap::new();
         for sample in &self.samples {
+            debug_assert!(is_name(sample.meaning.name) && sample.labels.iter().all(|(name, _)| is_name(name)), "{sample:?}");
             families.entry(sample.meaning.name).or_default().push(sample);
         }
         let mut out = String::with_capacity(self.samples.len() * 64);

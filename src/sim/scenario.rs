@@ -292,7 +292,7 @@ impl Run {
     pub(super) fn start(&mut self, cores: u16) -> Life {
         let engine = EngineConfig { duty_min: 0.25, ..small_engine(&mut self.prng, self.hash_seed) };
         let plan = node::plan(self.node, self.data(), engine, self.has_databases, self.account_bytes);
-        let plan = Plan { cores, vnodes: Some(VNODES), publish_every: Duration::from_millis(8), ..plan };
+        let plan = Plan { cores, vnodes: Some(VNODES), publish_every: Duration::from_millis(40), ..plan };
         Life::start(&self.world, self.node, plan, start::run)
     }
 

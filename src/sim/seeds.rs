@@ -259,21 +259,31 @@ fn run_by<K: Kind>(asked: &SimRun, now: impl Fn() -> Mono + Sync, say: &mut dyn 
 
 /// Runs setups on so many threads and hands what came of them on, in their order, until that says what to end with.
 fn in_order<K: Kind, E>(
-    setups: impl Iterator<Item = Setup<K>> + Send,
+    mut setups: impl Iterator<Item = Setup<K>> + Send,
     jobs: usize,
     mut take: impl FnMut(Setup<K>, Outcome) -> Option<E>,
 ) -> Option<E> {
+    let run = |setup: &Setup<K>| {
+        RUNNING.set(Some(setup.words()));
+        K::run(setup)
+    };
+    // A thread would begin another seed before it hears of the end.
+    if jobs <= 1 {
+        return setups.find_map(|setup| {
+            let outcome = run(&setup);
+            take(setup, outcome)
+        });
+    }
     let setups = Mutex::new(setups.enumerate());
     // What is made ahead of the one that is waited for is bounded by the channel, since seeds take about as long as each other.
     let (ended, outcomes) = mpsc::sync_channel(jobs);
     host::scope(|scope| {
-        for _ in 0..jobs.max(1) {
+        for _ in 0..jobs {
             let (setups, ended) = (&setups, ended.clone());
             scope.spawn(move || {
                 let next = || setups.lock().expect("no thread panics while it takes a seed").next();
                 while let Some((number, setup)) = next() {
-                    RUNNING.set(Some(setup.words()));
-                    let outcome = K::run(&setup);
+                    let outcome = run(&setup);
                     if ended.send((number, setup, outcome)).is_err() {
                         break;
                     }

@@ -56,7 +56,10 @@ def program_of(commit: str) -> str:
         build = "nice -n 10 cargo build --quiet --locked -p ringkv --bin ringkv --target-dir target".split()
         if (source / "src/engine/Cargo.toml").exists():
             build += [f"--config=profile.dev.package.ringkv-{name}.opt-level=0" for name in ("io", "engine")]
-        subprocess.run(build, cwd=source, env=plain | {"CARGO_INCREMENTAL": "0"}, check=True)
+        # A release has no debug assertions and does not unwind. Without those it also builds faster.
+        as_released = {"CARGO_PROFILE_DEV_DEBUG_ASSERTIONS": "false", "CARGO_PROFILE_DEV_PANIC": "abort"}
+        once = {"CARGO_INCREMENTAL": "0", "CARGO_PROFILE_DEV_CODEGEN_UNITS": "1"}
+        subprocess.run(build, cwd=source, env=plain | as_released | once, check=True)
     return str(program)
 
 
