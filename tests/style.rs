@@ -425,6 +425,21 @@ fn the_redis_port_does_not_name_replication() {
     }
 }
 
+/// A cell that went round `Store` would miss its fence, its Merkle leaf or its sinks.
+#[test]
+fn only_the_store_of_a_replica_writes_to_its_engine() {
+    let mut files = Vec::new();
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/quorum"), &mut files);
+    files.retain(|file| !file.display().to_string().contains("src/quorum/store/"));
+    assert!(files.len() > 20);
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap();
+        for call in ["Batch::new", ".batch(", ".store_copies(", ".ingest(", "trees.apply(", "sinks.owe"] {
+            assert!(!text.contains(call), "{} calls {call}", file.display());
+        }
+    }
+}
+
 /// The compiler drops a planted bug from a release build only behind `Planted::is_in` or `Io::planted`.
 #[test]
 fn a_node_compares_no_stored_planted_bug() {

@@ -23,6 +23,7 @@
 //! This crate is internal to ringkv and has no stable API.
 
 pub mod checks;
+pub mod clock;
 pub mod coordinator;
 pub mod gossip;
 pub mod groups;

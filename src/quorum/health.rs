@@ -113,7 +113,8 @@ pub(crate) fn judge_keys(cluster: &Cluster, topology: &Topology, heard: &[bool],
 /// Advice for a move that needs a node that has died since it began.
 pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology, vitals: &BTreeMap<u64, Vitals>) -> Option<String> {
     let only_copy = |vnode| Some(topology.replicas(vnode, 1)).filter(|it| it.pending.is_some()).map(|it| it.owners[0]);
-    let sources = topology.moving().take_while(|_| cluster.has_singles()).filter_map(only_copy).filter(|at| !topology.is_replaced(*at));
+    let sources =
+        topology.moving().take_while(|_| cluster.ring.has_singles()).filter_map(only_copy).filter(|at| !topology.is_replaced(*at));
     let needed = topology.moving().flat_map(|vnode| all_takers(topology, vnode));
     let mut needed = BTreeSet::from_iter(needed.chain(sources.map(|at| topology.nodes()[usize::from(at)].spec.id)));
     for group in topology.moving().filter_map(|vnode| Placement::of_vnode(topology, vnode)) {
@@ -189,7 +190,7 @@ pub(super) fn doubted(cluster: &Cluster, topology: &Topology) -> Vec<u64> {
 /// Whether this node hears each node of the topology. Links show a lost path, and gossip a node that stands still.
 pub(crate) fn heard(cluster: &Rc<Cluster>, topology: &Topology) -> Vec<bool> {
     let doubted = doubted(cluster, topology);
-    let is_linked = |at| cluster.has_place(at) && cluster.link(at).is_ok_and(|link| link.state.get() == LinkState::Up);
+    let is_linked = |at| cluster.ring.has_place(at) && cluster.link(at).is_ok_and(|link| link.state.get() == LinkState::Up);
     let is_heard = |node: u64| node == cluster.me || is_linked(At { node, core: 0 }) && !doubted.contains(&node);
     topology.nodes().iter().map(|node| is_heard(node.spec.id)).collect()
 }
@@ -218,7 +219,7 @@ fn namespaces(cluster: &Cluster, topology: &Topology, heard: &[bool]) -> Vec<Nam
     let (table, counted, me) = (cluster.namespaces(), cluster.node.namespace_keys(), topology.index_of(cluster.me));
     let (mut shares, mut views) = (BTreeMap::new(), Vec::new());
     for row in table.rows().iter().filter(|row| row.policy != Policy::Strict) {
-        let (rf, needs_one) = (cluster.rf_in(topology, row.id), row.levels == LevelsAsked::both(Level::One));
+        let (rf, needs_one) = (cluster.ring.rf_in(topology, row.id), row.levels == LevelsAsked::both(Level::One));
         let (own_share, down_share) = *shares.entry((rf, needs_one)).or_insert_with(|| {
             let own_share = topology.share_of_vnodes(rf, |replicas| me.is_some_and(|me| replicas.owners.contains(&me)));
             (own_share, down_share(topology, rf, if needs_one { Level::One } else { Level::Quorum }, heard))

@@ -4,13 +4,16 @@
 //! A core builds one [`cluster::Cluster`], starts its tasks with [`upkeep::begin`], and calls `settle` at the end of each turn. This crate
 //! is internal to ringkv and has no stable API.
 
+pub mod clock;
 pub mod cluster;
 pub(crate) mod health;
 pub mod merging;
 pub mod metadata;
-pub(crate) mod moves;
-mod regions;
+pub mod moves;
+pub mod regions;
 pub mod repair;
+pub mod ring;
 pub mod serving;
 pub mod status;
+pub(crate) mod store;
 pub mod upkeep;

@@ -6,15 +6,17 @@
 
 pub(crate) mod copies;
 pub(crate) mod progress;
-pub(crate) mod stalls;
+pub mod stalls;
 pub(crate) mod takeovers;
 
 use super::cluster::Cluster;
 use super::repair::Comparison;
+use crate::metadata::decisions;
 use crate::metadata::decisions::{DECISION_KEY, store_register};
+use crate::metadata::proposer;
 use crate::metadata::proposer::{ANSWER_MAX, Subject, TICK};
 use crate::moves::takeovers::{CHASES_MAX, OwnedVnode, place_of};
-use crate::serving::replicate::refusal_of;
+use crate::store::refusal_of;
 use ringkv_base::limits::{DEADLINE_MS_MAX, PARTITION_NAMESPACES};
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version, core_of};
 use ringkv_base::time::Mono;
@@ -146,7 +148,7 @@ async fn make_void(cluster: &Rc<Cluster>) {
         let vnodes: Vec<u32> = vnodes.into_iter().collect();
         let places: BTreeSet<OwnedVnode> = parts.iter().map(|part| place_of(*part)).collect();
         let is_told = |namespace, vnode| {
-            !PARTITION_NAMESPACES.contains(&namespace) && places.contains(&(vnode, cluster.rf_in(&topology, namespace) as u8))
+            !PARTITION_NAMESPACES.contains(&namespace) && places.contains(&(vnode, cluster.ring.rf_in(&topology, namespace) as u8))
         };
         // A failure of the disk is told by who writes data; this is tried again.
         if cluster.engine.void_vnodes(&vnodes, is_told, since).await.is_ok() {
@@ -165,7 +167,7 @@ async fn make_void(cluster: &Rc<Cluster>) {
         }
         // The strict data of an earlier release stays until it is converted.
         let is_strange = |namespace, vnode| {
-            !PARTITION_NAMESPACES.contains(&namespace) && !topology.owns(cluster.me, vnode, cluster.rf_in(&topology, namespace))
+            !PARTITION_NAMESPACES.contains(&namespace) && !topology.owns(cluster.me, vnode, cluster.ring.rf_in(&topology, namespace))
         };
         let with_data = cluster.engine.vnodes_with_data().await.into_iter().filter(|(namespace, _)| *namespace != NAMESPACE_SYSTEM);
         let strangers: BTreeSet<u32> =
@@ -182,7 +184,7 @@ async fn skip_unused_singles(cluster: &Rc<Cluster>) {
     let is_orphan =
         |take: &&TakeOver| take.part().rf == 1 && take.stage() < Stage::Joined && take.old().iter().all(|it| cluster.is_gone(*it));
     let orphans = Vec::from_iter(cluster.moves.takes.borrow().values().filter(is_orphan).map(TakeOver::part));
-    if !orphans.is_empty() && !cluster.has_singles() && cluster.majority_knows_no_singles().await {
+    if !orphans.is_empty() && !cluster.ring.has_singles() && decisions::majority_knows_no_singles(cluster).await {
         orphans.into_iter().for_each(|part| _ = cluster.moves.with(part, TakeOver::given_up));
     }
 }
@@ -198,7 +200,7 @@ async fn ask_marks(cluster: &Rc<Cluster>) {
         }
         for take in takes.values().filter(|take| matches!(take.stage(), Stage::Closed | Stage::Open)) {
             for node in take.silent() {
-                let Some(core) = cluster.core_of_vnode(node, take.part().of.vnode) else { continue };
+                let Some(core) = cluster.ring.core_of_vnode(node, take.part().of.vnode) else { continue };
                 questions.entry((node, core)).or_default().push(take.part());
             }
         }
@@ -428,11 +430,11 @@ async fn seat_founders(cluster: &Rc<Cluster>, listed: &Topology) {
         let is_mine = steward(&cluster.topology(), |node| cluster.is_alive(node)) == Some(cluster.me);
         let is_as_listed = |ours: &Topology, node| ours.seat_of(node) == listed.seat_of(node);
         let change = |ours: &Topology| {
-            let differing = cluster.seatings(ours, |node| is_as_listed(ours, node));
+            let differing = cluster.ring.seatings(ours, |node| is_as_listed(ours, node));
             (!differing.is_empty()).then_some(Change::Seat(differing))
         };
         // A founder may vote before gossip has told its rack.
-        let heard = cluster.known_specs();
+        let heard = cluster.ring.known_specs();
         let are_all_heard = listed.nodes().iter().all(|node| heard.iter().any(|spec| spec.id == node.spec.id));
         if is_mine && (are_all_heard || cluster.io.now() >= waits_until) && change(&cluster.topology()).is_some() {
             match cluster.propose(|ours| Ok(change(ours)), until).await {
@@ -460,7 +462,7 @@ async fn keep_completing(cluster: &Rc<Cluster>) {
                 let after = COMPLETE_AFTER + Duration::from_millis(cluster.io.random_u64() % COMPLETE_AFTER.as_millis() as u64);
                 if now.since(*since) >= after {
                     seen = None;
-                    let _ = cluster.have_chosen(&ours, accepted.topology, now.plus(DECIDE_MAX)).await;
+                    let _ = have_chosen(cluster, &ours, accepted.topology, now.plus(DECIDE_MAX)).await;
                 }
             }
             _ => seen = Some((accepted, now)),
@@ -477,7 +479,7 @@ async fn keep_raising(cluster: &Rc<Cluster>) {
 
 /// The steward switches on what all nodes know. A dead node counts with what it knew last.
 async fn raise_version(cluster: &Rc<Cluster>) {
-    let known = |ours: &Topology| cluster.version_of_all(ours.nodes().iter().map(|node| node.spec.id));
+    let known = |ours: &Topology| cluster.ring.version_of_all(ours.nodes().iter().map(|node| node.spec.id));
     let version = known(&cluster.topology());
     let raise = |ours: &Topology| (known(ours) >= version && version > ours.version()).then_some(Change::Raise { version });
     let is_mine = || steward(&cluster.topology(), |node| cluster.is_alive(node)) == Some(cluster.me);
@@ -504,15 +506,16 @@ async fn keep_relocating(cluster: &Rc<Cluster>) {
         if !is_seat_told && cluster.io.now().since(began) >= 2 * SEAT_MAX {
             is_seat_told = true;
             cluster
+                .ring
                 .seatings(&ours, |node| node == cluster.me)
                 .iter()
                 .filter_map(words::not_seated)
                 .for_each(|line| cluster.node.warn(&line));
         }
-        if !ours.is_founded() || cluster.relocation(&ours).is_none() {
+        if !ours.is_founded() || cluster.ring.relocation(&ours).is_none() {
             continue;
         }
-        match cluster.propose(|ours| Ok(cluster.relocation(ours)), cluster.io.now().plus(DECIDE_MAX)).await {
+        match cluster.propose(|ours| Ok(cluster.ring.relocation(ours)), cluster.io.now().plus(DECIDE_MAX)).await {
             Ok(topology) => {
                 let spec = topology.index_of(cluster.me).map(|index| &topology.nodes()[usize::from(index)].spec);
                 let Some(spec) = spec else { continue };
@@ -533,7 +536,7 @@ pub(super) async fn ask_taken(cluster: &Rc<Cluster>, topology: &Topology) -> BTr
     let nodes: BTreeSet<u64> = topology.moving().flat_map(|vnode| all_takers(topology, vnode)).collect();
     let mut taken: BTreeMap<u64, BTreeSet<Part>> = BTreeMap::new();
     for node in nodes.into_iter().filter(|node| cluster.is_alive(*node)) {
-        for core in 0..cluster.cores_of(node) {
+        for core in 0..cluster.ring.cores_of(node) {
             let deadline = cluster.io.now().plus(ANSWER_MAX);
             let answer = cluster.requests.ask_move(cluster, At { node, core }, &MoveMessage::AskTaken, deadline).await;
             if let Some(MoveMessage::Taken(parts)) = answer {
@@ -545,120 +548,10 @@ pub(super) async fn ask_taken(cluster: &Rc<Cluster>, topology: &Topology) -> BTr
 }
 
 impl Cluster {
-    /// What the topology says is coming to this core: whenever it changes.
-    pub(crate) fn begin_moves(&self) {
-        let topology = self.topology();
-        let mut before = self.moves.takes.take();
-        let ours = |part: &Part| core_of(part.of.vnode, self.node.cores) == self.core();
-        let coming = takeover::of_node(&topology, self.me).into_iter().filter(|(part, _)| ours(part));
-        let takes = coming.map(|(part, old)| {
-            let known = before.remove(&place_of(part)).filter(|take| take.part() == part);
-            let is_void = self.engine.incarnation(part.of.vnode) == part.of.since;
-            let needs_all = topology.needs_every_owner(part.of.vnode, part.rf.into());
-            (
-                place_of(part),
-                known.unwrap_or_else(|| TakeOver::new(part, old, is_void, self.planted).with_every_owner(needs_all).of(self.me)),
-            )
-        });
-        *self.moves.takes.borrow_mut() = takes.collect();
-        self.moves.to_tidy.set(true);
-        self.moves.chased();
-    }
-
-    /// A question of a move.
-    pub(crate) fn handle_move(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: MoveMessage) {
-        if head.epoch > self.epoch() {
-            self.fetch_topology(from);
-        }
-        match message {
-            MoveMessage::Decide(ask) if self.core() == 0 => self.answer_proposer(ticket, head, ask),
-            MoveMessage::AskMarks(parts) => {
-                let (topology, namespaces) = (self.topology(), self.namespaces());
-                let told = parts.into_iter().filter(|part| self.is_old_owner(&topology, *part)).map(|part| {
-                    let of_part = namespaces.rows().iter().filter(|row| self.rf(row.id) == usize::from(part.rf));
-                    let marks = of_part.map(|row| {
-                        let VnodeMarks { fence, floor } = self.engine.marks(row.id, part.of.vnode);
-                        let has_lost = self.engine.has_lost_in(row.id, part.of.vnode);
-                        let is_empty = !has_lost && self.engine.newest_version(row.id, part.of.vnode).is_none();
-                        MarksIn { namespace: row.id, fence, floor, is_empty }
-                    });
-                    MarksOf { part, namespaces: marks.chain(self.sinks.links()).collect() }
-                });
-                self.answer_move(&ticket, &MoveMessage::Marks(told.collect()));
-            }
-            MoveMessage::AskTaken => {
-                let taken = self.moves.at_stage(Stage::Over);
-                self.answer_move(&ticket, &MoveMessage::Taken(taken));
-            }
-            MoveMessage::Words(words) if self.core() == 0 => self.carry_out_words(ticket, words),
-            _ => self.refuse_peer(&ticket, Refusal::NotReplica),
-        }
-    }
-
-    /// This core owns the part, and knows that it moves (M2).
-    fn is_old_owner(&self, topology: &Topology, Part { of, rf }: Part) -> bool {
-        let knows = of.vnode < topology.vnodes() && topology.epoch_of(of.vnode) == of.since;
-        knows && core_of(of.vnode, self.node.cores) == self.core() && topology.owns(self.me, of.vnode, rf.into())
-    }
-
     pub(crate) fn answer_move(&self, ticket: &Ticket, message: &MoveMessage) {
         let mut frame = Vec::new();
         encode_move(&mut frame, ticket.id, Head { epoch: self.epoch(), deadline_ms: 0 }, message);
         self.answer_frame(ticket, frame, true);
-    }
-
-    /// This node's part in a decision: durable, then answered.
-    fn answer_proposer(self: &Rc<Cluster>, ticket: Ticket, head: Head, ask: Ask) {
-        let topology = self.topology();
-        if !decide::acceptors(&topology).contains(&self.me) && ask.epoch == topology.epoch() {
-            return self.refuse_peer(&ticket, Refusal::NotReplica);
-        }
-        let next = match &ask.question {
-            Question::Accept { topology: bytes } => topology_codec::decode(bytes).ok().filter(|next| topology.may_precede(next)),
-            Question::Promise => None,
-        };
-        if let Some(version) = next.as_ref().map(Topology::version).filter(|version| *version > self.engine.format()) {
-            return self.raise_and_answer(ticket, (head, ask), version);
-        }
-        if Planted::FullDiskDecidesNothing.is_in(self.planted) && self.engine.refuses_data() {
-            return self.refuse_peer(&ticket, Refusal::DiskFull);
-        }
-        let step = self.moves.acceptor.borrow_mut().on_ask(topology.epoch(), ask, |_| next.is_some());
-        let (register, then) = match step {
-            Step::Answer(answer) => return self.answer_move(&ticket, &MoveMessage::Decided(answer)),
-            Step::Persist { register, then } => (register, then),
-        };
-        let now = self.io.now();
-        match store_register(&self.engine, DECISION_KEY, &register) {
-            Err(error) => self.refuse_peer(&ticket, refusal_of(&error)),
-            Ok(seq) => {
-                let mut frame = Vec::new();
-                let head_back = Head { epoch: self.epoch(), deadline_ms: 0 };
-                encode_move(&mut frame, ticket.id, head_back, &MoveMessage::Decided(then));
-                let deadline = now.plus(Duration::from_millis(u64::from(head.deadline_ms.min(DEADLINE_MS_MAX))));
-                self.answer_frames_when(&ticket, Receipt::of(seq), deadline, &frame);
-            }
-        }
-    }
-
-    /// What is accepted may be chosen whatever becomes of this node. So it is bound to the version before it accepts it: under an older
-    /// program it would else vote, by what it has accepted, for what it cannot read.
-    fn raise_and_answer(self: &Rc<Cluster>, ticket: Ticket, (head, ask): (Head, Ask), version: u16) {
-        if !self.admit.begin() {
-            return self.refuse_peer(&ticket, Refusal::Overloaded);
-        }
-        let cluster = self.clone();
-        drop(self.io.spawn(Class::Foreground, async move {
-            let raised = {
-                let _guard = cluster.locks.lock(0).await;
-                cluster.engine.raise_format(version).await
-            };
-            match raised {
-                Ok(()) => cluster.answer_proposer(ticket, head, ask),
-                Err(error) => cluster.refuse_peer(&ticket, refusal_of(&error)),
-            }
-            cluster.admit.end();
-        }));
     }
 
     /// Core 0: has a change decided, and tells everybody. Where another change came first, this one is made for what it left: `change` says
@@ -683,44 +576,12 @@ impl Cluster {
             let mut bytes = Vec::new();
             topology_codec::encode(&next, &mut bytes);
             // Another proposer may have found this change accepted, and made it.
-            match self.have_chosen(&ours, bytes, deadline).await? {
+            match have_chosen(self, &ours, bytes, deadline).await? {
                 Some(chosen) if *chosen == next => return Ok(chosen),
                 _ => {}
             }
             if self.io.now() >= deadline || !lives(self) {
                 return Err("the topology is changed by somebody else all the time".to_owned());
-            }
-        }
-    }
-
-    /// Has a topology chosen that follows ours, or what others have had accepted in its stead, and uses and tells what was. None: another
-    /// node has a newer one, and has not told it yet.
-    ///
-    /// # Errors
-    /// A sentence.
-    async fn have_chosen(
-        self: &Rc<Cluster>,
-        ours: &Arc<Topology>,
-        value: Vec<u8>,
-        deadline: Mono,
-    ) -> Result<Option<Arc<Topology>>, String> {
-        match self.decide(Subject::Topology, (ours.epoch(), decide::acceptors(ours)), value, deadline).await {
-            Outcome::Chosen(chosen) => {
-                let topology = topology_codec::decode(&chosen).ok().filter(|next| ours.may_precede(next));
-                let Some(topology) = topology.map(Arc::new) else { return Err("what was decided is no topology".to_owned()) };
-                if !self.use_topology(&topology).await {
-                    return Err("the topology was decided, but this node's disk does not take it".to_owned());
-                }
-                self.tell_topology(ours);
-                Ok(Some(topology))
-            }
-            Outcome::Newer { node } => {
-                self.fetch_topology(node);
-                self.io.sleep(TICK).await;
-                Ok((self.epoch() > ours.epoch()).then(|| self.topology()))
-            }
-            Outcome::Silent { answered, need } => {
-                Err(format!("{answered} of the nodes that decide answered in time, and {need} are needed; it may still happen"))
             }
         }
     }
@@ -731,5 +592,142 @@ impl Cluster {
         let nodes = before.nodes().iter().chain(topology.nodes()).map(|node| node.spec.id);
         let nodes: BTreeSet<u64> = nodes.filter(|node| *node != self.me).collect();
         nodes.into_iter().for_each(|node| self.correct(node));
+    }
+
+    /// What the topology says is coming to this core: whenever it changes.
+    pub(crate) fn begin_moves(&self) {
+        let topology = self.topology();
+        let mut before = self.moves.takes.take();
+        let ours = |part: &Part| core_of(part.of.vnode, self.node.cores) == self.core();
+        let coming = takeover::of_node(&topology, self.me).into_iter().filter(|(part, _)| ours(part));
+        let takes = coming.map(|(part, old)| {
+            let known = before.remove(&place_of(part)).filter(|take| take.part() == part);
+            let is_void = self.engine.incarnation(part.of.vnode) == part.of.since;
+            let needs_all = topology.needs_every_owner(part.of.vnode, part.rf.into());
+            (
+                place_of(part),
+                known.unwrap_or_else(|| TakeOver::new(part, old, is_void, self.planted).with_every_owner(needs_all).of(self.me)),
+            )
+        });
+        *self.moves.takes.borrow_mut() = takes.collect();
+        self.moves.to_tidy.set(true);
+        self.moves.chased();
+    }
+}
+
+/// A question of a move.
+pub(crate) fn handle_move(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: MoveMessage) {
+    if head.epoch > cluster.epoch() {
+        cluster.fetch_topology(from);
+    }
+    match message {
+        MoveMessage::Decide(ask) if cluster.core() == 0 => answer_proposer(cluster, ticket, head, ask),
+        MoveMessage::AskMarks(parts) => {
+            let (topology, namespaces) = (cluster.topology(), cluster.namespaces());
+            let told = parts.into_iter().filter(|part| is_old_owner(cluster, &topology, *part)).map(|part| {
+                let of_part = namespaces.rows().iter().filter(|row| cluster.ring.rf(row.id) == usize::from(part.rf));
+                let marks = of_part.map(|row| {
+                    let VnodeMarks { fence, floor } = cluster.engine.marks(row.id, part.of.vnode);
+                    let has_lost = cluster.engine.has_lost_in(row.id, part.of.vnode);
+                    let is_empty = !has_lost && cluster.engine.newest_version(row.id, part.of.vnode).is_none();
+                    MarksIn { namespace: row.id, fence, floor, is_empty }
+                });
+                MarksOf { part, namespaces: marks.chain(cluster.sinks.links()).collect() }
+            });
+            cluster.answer_move(&ticket, &MoveMessage::Marks(told.collect()));
+        }
+        MoveMessage::AskTaken => {
+            let taken = cluster.moves.at_stage(Stage::Over);
+            cluster.answer_move(&ticket, &MoveMessage::Taken(taken));
+        }
+        MoveMessage::Words(words) if cluster.core() == 0 => cluster.carry_out_words(ticket, words),
+        _ => cluster.refuse_peer(&ticket, Refusal::NotReplica),
+    }
+}
+
+/// This core owns the part, and knows that it moves (M2).
+fn is_old_owner(cluster: &Cluster, topology: &Topology, Part { of, rf }: Part) -> bool {
+    let knows = of.vnode < topology.vnodes() && topology.epoch_of(of.vnode) == of.since;
+    knows && core_of(of.vnode, cluster.node.cores) == cluster.core() && topology.owns(cluster.me, of.vnode, rf.into())
+}
+
+/// This node's part in a decision: durable, then answered.
+fn answer_proposer(cluster: &Rc<Cluster>, ticket: Ticket, head: Head, ask: Ask) {
+    let topology = cluster.topology();
+    if !decide::acceptors(&topology).contains(&cluster.me) && ask.epoch == topology.epoch() {
+        return cluster.refuse_peer(&ticket, Refusal::NotReplica);
+    }
+    let next = match &ask.question {
+        Question::Accept { topology: bytes } => topology_codec::decode(bytes).ok().filter(|next| topology.may_precede(next)),
+        Question::Promise => None,
+    };
+    if let Some(version) = next.as_ref().map(Topology::version).filter(|version| *version > cluster.engine.format()) {
+        return raise_and_answer(cluster, ticket, (head, ask), version);
+    }
+    if Planted::FullDiskDecidesNothing.is_in(cluster.planted) && cluster.engine.refuses_data() {
+        return cluster.refuse_peer(&ticket, Refusal::DiskFull);
+    }
+    let step = cluster.moves.acceptor.borrow_mut().on_ask(topology.epoch(), ask, |_| next.is_some());
+    let (register, then) = match step {
+        Step::Answer(answer) => return cluster.answer_move(&ticket, &MoveMessage::Decided(answer)),
+        Step::Persist { register, then } => (register, then),
+    };
+    let now = cluster.io.now();
+    match store_register(&cluster.engine, DECISION_KEY, &register) {
+        Err(error) => cluster.refuse_peer(&ticket, refusal_of(&error)),
+        Ok(seq) => {
+            let mut frame = Vec::new();
+            let head_back = Head { epoch: cluster.epoch(), deadline_ms: 0 };
+            encode_move(&mut frame, ticket.id, head_back, &MoveMessage::Decided(then));
+            let deadline = now.plus(Duration::from_millis(u64::from(head.deadline_ms.min(DEADLINE_MS_MAX))));
+            cluster.answer_frames_when(&ticket, Receipt::of(seq), deadline, &frame);
+        }
+    }
+}
+
+/// What is accepted may be chosen whatever becomes of this node. So it is bound to the version before it accepts it: under an older
+/// program it would else vote, by what it has accepted, for what it cannot read.
+fn raise_and_answer(cluster: &Rc<Cluster>, ticket: Ticket, (head, ask): (Head, Ask), version: u16) {
+    if !cluster.admit.begin() {
+        return cluster.refuse_peer(&ticket, Refusal::Overloaded);
+    }
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Foreground, async move {
+        let raised = {
+            let _guard = ours.locks.lock(0).await;
+            ours.engine.raise_format(version).await
+        };
+        match raised {
+            Ok(()) => answer_proposer(&ours, ticket, head, ask),
+            Err(error) => ours.refuse_peer(&ticket, refusal_of(&error)),
+        }
+        ours.admit.end();
+    }));
+}
+
+/// Has a topology chosen that follows ours, or what others have had accepted in its stead, and uses and tells what was. None: another
+/// node has a newer one, and has not told it yet.
+///
+/// # Errors
+/// A sentence.
+async fn have_chosen(cluster: &Rc<Cluster>, ours: &Arc<Topology>, value: Vec<u8>, deadline: Mono) -> Result<Option<Arc<Topology>>, String> {
+    match proposer::decide(cluster, Subject::Topology, (ours.epoch(), decide::acceptors(ours)), value, deadline).await {
+        Outcome::Chosen(chosen) => {
+            let topology = topology_codec::decode(&chosen).ok().filter(|next| ours.may_precede(next));
+            let Some(topology) = topology.map(Arc::new) else { return Err("what was decided is no topology".to_owned()) };
+            if !cluster.use_topology(&topology).await {
+                return Err("the topology was decided, but this node's disk does not take it".to_owned());
+            }
+            cluster.tell_topology(ours);
+            Ok(Some(topology))
+        }
+        Outcome::Newer { node } => {
+            cluster.fetch_topology(node);
+            cluster.io.sleep(TICK).await;
+            Ok((cluster.epoch() > ours.epoch()).then(|| cluster.topology()))
+        }
+        Outcome::Silent { answered, need } => {
+            Err(format!("{answered} of the nodes that decide answered in time, and {need} are needed; it may still happen"))
+        }
     }
 }

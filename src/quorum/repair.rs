@@ -9,25 +9,22 @@
 //! A session of forgetting (`forget`) makes its comparisons with what is here, and is answered like others once its fence is durable.
 
 pub(crate) mod antientropy;
-#[cfg(test)]
-mod antientropy_tests;
 pub(crate) mod catch_up;
 pub(crate) mod forget;
 pub(crate) mod forgetting;
 pub(crate) mod handoff;
-mod hashing;
+pub(crate) mod hashing;
 pub mod hints;
-mod intake;
 pub(crate) mod mend;
 mod page_pace;
 pub(crate) mod trees;
-mod witness;
+pub mod witness;
 
 use super::cluster::Cluster;
 use crate::repair::antientropy::{list, page_for, read};
-use crate::repair::intake::Intake;
 use crate::repair::trees::add;
-use crate::serving::replicate::refusal_of;
+use crate::store::intake::Intake;
+use crate::store::refusal_of;
 use ringkv_base::limits::{
     REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES, REPAIR_PAUSE_MS, REPAIR_SCAN_IDLE_MS, REPAIR_SCAN_MS, REPAIR_SCAN_REST,
 };
@@ -97,22 +94,22 @@ impl Cluster {
         let (mut trees, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
         for namespace in namespaces.rows().iter().map(|row| row.id).filter(|id| ids.contains(id) && !self.is_strict(*id)) {
             for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cores) == core) {
-                let nodes = self.party(namespace, vnode);
-                if !nodes.contains(&self.me) || !self.moves.is_open(vnode, self.rf(namespace)) {
+                let nodes = self.ring.party(namespace, vnode);
+                if !nodes.contains(&self.me) || !self.moves.is_open(vnode, self.ring.rf(namespace)) {
                     continue;
                 }
                 trees.push((namespace, vnode));
                 // While a vnode moves nothing of it is forgotten: fences that lead to nothing would refuse what its new owners need.
-                if topology.replicas(vnode, self.rf(namespace)).pending.is_none() {
+                if topology.replicas(vnode, self.ring.rf(namespace)).pending.is_none() {
                     all.push(self.ours(namespace, vnode, &nodes));
                 }
                 // A future owner fetches the vnode by itself (M2). A second comparison would copy it twice.
-                let are_owners = |peer| [self.me, peer].iter().all(|node| topology.owns(*node, vnode, self.rf(namespace)));
+                let are_owners = |peer| [self.me, peer].iter().all(|node| topology.owns(*node, vnode, self.ring.rf(namespace)));
                 let ours = nodes.into_iter().filter(|peer| *peer != self.me && begins(self.me, *peer, vnode) && are_owners(*peer));
                 pairs.extend(ours.map(|peer| Pair { namespace, vnode, peer }));
             }
         }
-        self.set_lanes(&ids);
+        self.sinks.set_lanes(&ids);
         self.forget.set_pairs(&ids, &all);
         self.repair.trees.set_pairs(&self.engine, &ids, trees);
         self.repair.plan.borrow_mut().set_pairs(self.io.now(), &ids, pairs);
@@ -211,7 +208,7 @@ impl<'a> Comparison<'a> {
     /// None: the topology has just changed, or the vnode must be mended first.
     pub(crate) fn new(cluster: &'a Rc<Cluster>, pair: Pair) -> Option<Comparison<'a>> {
         let topology = cluster.topology();
-        let core = cluster.core_of_vnode(pair.peer, pair.vnode).filter(|_| !cluster.engine.has_lost_in(pair.namespace, pair.vnode))?;
+        let core = cluster.ring.core_of_vnode(pair.peer, pair.vnode).filter(|_| !cluster.engine.has_lost_in(pair.namespace, pair.vnode))?;
         let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
         Some(Comparison::of(cluster, scope, At { node: pair.peer, core }))
     }
@@ -223,7 +220,7 @@ impl<'a> Comparison<'a> {
     /// To its end: how many places differed. Err: it was cut off, and is to be gone on with from there.
     pub(crate) async fn run(&self, resume: Option<Token>) -> Result<u64, Option<Token>> {
         self.cluster.repair.trees.built((self.scope.namespace, self.scope.vnode)).await;
-        let mut intake = Intake::new(self.cluster, self.scope, None);
+        let mut intake = Intake::new(&self.cluster.store, &self.cluster.repair, self.scope, None);
         let ended = self.exchange(resume, &mut intake).await;
         intake.finish().await.map_err(|_| resume).and(ended)
     }
@@ -304,7 +301,7 @@ impl<'a> Comparison<'a> {
             Ordering::Equal => {}
         }
         let RepairMessage::Answer(answer) = answer else { return None };
-        listed.iter().for_each(|span| cluster.doubt_if_equal(&self.scope, span, &answer));
+        listed.iter().for_each(|span| doubt_if_equal(cluster, &self.scope, span, &answer));
         if let Reply::Stored { refused } = &answer.reply {
             add(&cluster.repair.sent, pushed.saturating_sub(*refused as usize));
         }
@@ -320,7 +317,7 @@ impl<'a> Comparison<'a> {
             // A new owner only takes. The old one may have a full disk, and repair brings it what it lacks.
             return Some((refused, places.len(), Vec::new()));
         }
-        let room = cluster.room_for_copies(places, &[]).await.ok()?;
+        let room = room_for_copies(cluster, places, &[]).await.ok()?;
         let (looked_at, cells) = read(&cluster.engine, places, &[], cluster.io.wall_ms()).await.ok()?;
         drop(room);
         Some((refused, looked_at, cells))
@@ -329,159 +326,156 @@ impl<'a> Comparison<'a> {
 
 /// The vnode moves to the node, which was none of its owners.
 fn comes_to(cluster: &Cluster, scope: &Scope, node: u64) -> bool {
-    let (topology, rf) = (cluster.topology(), cluster.rf(scope.namespace));
+    let (topology, rf) = (cluster.topology(), cluster.ring.rf(scope.namespace));
     topology.replicas(scope.vnode, rf).pending.is_some() && !topology.owns(node, scope.vnode, rf)
 }
 
 /// A place among the disk reads, and how large a value is read in one piece, if one is.
 type ReadPermit = (ringkv_runtime::flow::admit::Permit, Option<usize>);
 
-impl Cluster {
-    /// A move gives way to clients, unless a copy of the vnode is missing or an operator has set the rate.
-    fn move_duty(&self, scope: &Scope) -> f64 {
-        let (roster, topology) = (self.roster(scope.namespace, self.first_token(scope.vnode)), self.topology());
-        let copies = roster.owners().iter().filter(|node| self.is_alive(**node)).count();
-        let is_whole = copies >= topology.copies_of(scope.namespace, self.created_rf(scope.namespace));
-        if is_whole && !topology.has_rate(Work::Moves) { self.engine.least_duty() } else { 1.0 }
-    }
+/// A move gives way to clients, unless a copy of the vnode is missing or an operator has set the rate.
+fn move_duty(cluster: &Cluster, scope: &Scope) -> f64 {
+    let (roster, topology) = (cluster.ring.roster(scope.namespace, cluster.first_token(scope.vnode)), cluster.topology());
+    let copies = roster.owners().iter().filter(|node| cluster.is_alive(**node)).count();
+    let is_whole = copies >= topology.copies_of(scope.namespace, cluster.ring.created_rf(scope.namespace));
+    if is_whole && !topology.has_rate(Work::Moves) { cluster.engine.least_duty() } else { 1.0 }
+}
 
-    /// If two lists agree although the hashes did not, a hash may be out of date.
-    fn doubt_if_equal(&self, scope: &Scope, listed: &Span, answer: &Answer) {
-        if let Reply::Diff(diff) = &answer.reply
-            && (diff.differing, diff.cells.len(), diff.wants.len()) == (0, 0, 0)
-        {
-            self.repair.trees.doubt((scope.namespace, scope.vnode), tokens_of(listed, diff.until.as_ref()));
+/// If two lists agree although the hashes did not, a hash may be out of date.
+fn doubt_if_equal(cluster: &Cluster, scope: &Scope, listed: &Span, answer: &Answer) {
+    if let Reply::Diff(diff) = &answer.reply
+        && (diff.differing, diff.cells.len(), diff.wants.len()) == (0, 0, 0)
+    {
+        cluster.repair.trees.doubt((scope.namespace, scope.vnode), tokens_of(listed, diff.until.as_ref()));
+    }
+}
+
+async fn room_for_copies(cluster: &Cluster, places: &[Place], listed: &[FoundCell]) -> Result<ReadPermit, EngineError> {
+    let is_listed = |place: &Place| listed.binary_search_by(|found| found.place.cmp(place)).is_ok();
+    let large = match places.first() {
+        Some(place) if !is_listed(place) => cluster.engine.large_at(place).await?,
+        _ => None,
+    };
+    Ok((cluster.admit.read(large.unwrap_or(REPAIR_PAGE_BYTES)).await, large))
+}
+
+/// Somebody compares with this core.
+pub(crate) fn handle_repair(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, ask: Ask) {
+    let (topology, scope, session, exchange, turn) = (cluster.topology(), ask.scope, ask.session, ask.exchange, ask.turn);
+    if head.epoch > topology.epoch() {
+        cluster.fetch_topology(from);
+    }
+    let is_epoch = scope.vnode < topology.vnodes() && scope.epoch == topology.epoch_of(scope.vnode);
+    let is_fenced = session.is_none_or(|session| {
+        cluster.forget.serves(&cluster.engine, &scope, session) && cluster.sinks.fits_ties((scope.namespace, scope.vnode), session.up_to)
+    });
+    // A founder that has lost its disk knows of no founding (M3).
+    let is_whole = is_epoch && topology.is_founded() && !cluster.engine.has_lost_in(scope.namespace, scope.vnode);
+    let is_served = is_whole && is_fenced && head.deadline_ms > 0 && !Planted::RepairOff.is_in(cluster.planted);
+    let served = cluster.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
+    let (pair, deadline) = ((scope.namespace, scope.vnode), cluster.deadline(head.deadline_ms));
+    let served = match served.unwrap_or(Serve::Answer(Answer { exchange, turn, reply: Reply::Refused })) {
+        served @ Serve::Answer(Answer { reply: Reply::Opened { .. }, .. }) if cluster.repair.trees.is_building(pair) => served,
+        Serve::Answer(answer @ Answer { reply: Reply::Differing(_), .. }) => {
+            let receipt = Receipt::of(cluster.repair.trees.written(pair));
+            return cluster.answer_frames_when(&ticket, receipt, deadline, &repair_frame(cluster, &ticket, answer));
         }
-    }
+        Serve::Answer(answer) => return answer_repair(cluster, &ticket, answer),
+        served => served,
+    };
+    let bytes = if let Serve::Store(cells, _) = &served { cells.iter().map(|copy| copy.place.len() + copy.cell.len()).sum() } else { 0 };
+    let Some(reservation) = cluster.repair.room_for(bytes).filter(|_| cluster.admit.begin()) else {
+        return cluster.refuse_peer(&ticket, Refusal::Overloaded);
+    };
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Background, async move {
+        serve_repair(&ours, (&ticket, from), (&scope, session), served, deadline, reservation).await;
+        ours.admit.end();
+    }));
+}
 
-    async fn room_for_copies(&self, places: &[Place], listed: &[FoundCell]) -> Result<ReadPermit, EngineError> {
-        let is_listed = |place: &Place| listed.binary_search_by(|found| found.place.cmp(place)).is_ok();
-        let large = match places.first() {
-            Some(place) if !is_listed(place) => self.engine.large_at(place).await?,
-            _ => None,
-        };
-        Ok((self.admit.read(large.unwrap_or(REPAIR_PAGE_BYTES)).await, large))
-    }
-
-    /// Somebody compares with this core.
-    pub(crate) fn handle_repair(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, ask: Ask) {
-        let (topology, scope, session, exchange, turn) = (self.topology(), ask.scope, ask.session, ask.exchange, ask.turn);
-        if head.epoch > topology.epoch() {
-            self.fetch_topology(from);
+async fn serve_repair(
+    cluster: &Cluster,
+    (ticket, from): (&Ticket, u64),
+    (scope, session): (&Scope, Option<Session>),
+    served: Serve,
+    deadline: Mono,
+    reservation: Reservation,
+) {
+    let answer = match served {
+        Serve::Answer(opened) => {
+            let built = cluster.io.within(BUILD_WAIT_MAX, cluster.repair.trees.built((scope.namespace, scope.vnode))).await;
+            built.map(|()| opened).ok_or(Refusal::Overloaded)
         }
-        let is_epoch = scope.vnode < topology.vnodes() && scope.epoch == topology.epoch_of(scope.vnode);
-        let is_fenced = session.is_none_or(|session| {
-            self.forget.serves(&self.engine, &scope, session) && self.fits_ties((scope.namespace, scope.vnode), session.up_to)
-        });
-        // A founder that has lost its disk knows of no founding (M3).
-        let is_whole = is_epoch && topology.is_founded() && !self.engine.has_lost_in(scope.namespace, scope.vnode);
-        let is_served = is_whole && is_fenced && head.deadline_ms > 0 && !Planted::RepairOff.is_in(self.planted);
-        let served = self.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
-        let (pair, deadline) = ((scope.namespace, scope.vnode), self.deadline(head.deadline_ms));
-        let served = match served.unwrap_or(Serve::Answer(Answer { exchange, turn, reply: Reply::Refused })) {
-            served @ Serve::Answer(Answer { reply: Reply::Opened { .. }, .. }) if self.repair.trees.is_building(pair) => served,
-            Serve::Answer(answer @ Answer { reply: Reply::Differing(_), .. }) => {
-                let receipt = Receipt::of(self.repair.trees.written(pair));
-                return self.answer_frames_when(&ticket, receipt, deadline, &self.repair_frame(&ticket, answer));
+        Serve::Store(cells, then) => {
+            let refused = Intake::new(&cluster.store, &cluster.repair, *scope, session).store(&cells).await;
+            refused.map(|refused| then.stored(refused)).map_err(|error| refusal_of(&error))
+        }
+        Serve::List(span, then) => {
+            let is_move = comes_to(cluster, scope, from);
+            if is_move {
+                cluster.io.sleep_until(cluster.repair.pages.reserve(cluster.io.now(), move_duty(cluster, scope))).await;
             }
-            Serve::Answer(answer) => return self.answer_repair(&ticket, answer),
-            served => served,
-        };
-        let bytes =
-            if let Serve::Store(cells, _) = &served { cells.iter().map(|copy| copy.place.len() + copy.cell.len()).sum() } else { 0 };
-        let Some(reservation) = self.repair.room_for(bytes).filter(|_| self.admit.begin()) else {
-            return self.refuse_peer(&ticket, Refusal::Overloaded);
-        };
-        let cluster = self.clone();
-        drop(self.io.spawn(Class::Background, async move {
-            cluster.serve_repair((&ticket, from), (&scope, session), served, deadline, reservation).await;
-            cluster.admit.end();
-        }));
-    }
-
-    async fn serve_repair(
-        &self,
-        (ticket, from): (&Ticket, u64),
-        (scope, session): (&Scope, Option<Session>),
-        served: Serve,
-        deadline: Mono,
-        reservation: Reservation,
-    ) {
-        let answer = match served {
-            Serve::Answer(opened) => {
-                let built = self.io.within(BUILD_WAIT_MAX, self.repair.trees.built((scope.namespace, scope.vnode))).await;
-                built.map(|()| opened).ok_or(Refusal::Overloaded)
-            }
-            Serve::Store(cells, then) => {
-                let refused = Intake::new(self, *scope, session).store(&cells).await;
-                refused.map(|refused| then.stored(refused)).map_err(|error| refusal_of(&error))
-            }
-            Serve::List(span, then) => {
-                let is_move = comes_to(self, scope, from);
-                if is_move {
-                    self.io.sleep_until(self.repair.pages.reserve(self.io.now(), self.move_duty(scope))).await;
-                }
-                let (max, began) = (page_for(then.is_all_wanted() || is_move), self.io.now());
-                match list(&self.engine, (scope, &span), max, self.io.wall_ms()).await {
-                    Ok((listing, found)) => {
-                        let (places, then) = then.listed(listing);
-                        self.serve_copies(ticket, (scope, &span), (&places, &found), then, deadline).await;
-                        if is_move {
-                            let bytes = found.iter().map(|cell| cell.place.len() + cell.bytes.len()).sum();
-                            self.repair.pages.note_page(self.io.read_clock().since(began), bytes);
-                        }
-                        return;
+            let (max, began) = (page_for(then.is_all_wanted() || is_move), cluster.io.now());
+            match list(&cluster.engine, (scope, &span), max, cluster.io.wall_ms()).await {
+                Ok((listing, found)) => {
+                    let (places, then) = then.listed(listing);
+                    serve_copies(cluster, ticket, (scope, &span), (&places, &found), then, deadline).await;
+                    if is_move {
+                        let bytes = found.iter().map(|cell| cell.place.len() + cell.bytes.len()).sum();
+                        cluster.repair.pages.note_page(cluster.io.read_clock().since(began), bytes);
                     }
-                    Err(error) => Err(refusal_of(&error)),
+                    return;
                 }
+                Err(error) => Err(refusal_of(&error)),
             }
-        };
-        drop(reservation);
-        match answer {
-            Ok(answer) => self.answer_repair(ticket, answer),
-            Err(why) => self.refuse_peer(ticket, why),
         }
+    };
+    drop(reservation);
+    match answer {
+        Ok(answer) => answer_repair(cluster, ticket, answer),
+        Err(why) => cluster.refuse_peer(ticket, why),
     }
+}
 
-    /// Answers with what the asker lacks. A large value waits until there is room for it.
-    async fn serve_copies(
-        &self,
-        ticket: &Ticket,
-        (scope, span): (&Scope, &Span),
-        (places, listed): (&[Place], &[FoundCell]),
-        then: ringkv_cluster::repair::Reading,
-        deadline: Mono,
-    ) {
-        let (_permit, large) = match self.room_for_copies(places, listed).await {
-            Ok(room) => room,
-            Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
-        };
-        let promise = match (&ticket.origin, large) {
-            (Origin::Peer(conn), Some(len)) => match within(&self.io, deadline, conn.promise(len)).await {
-                Some(Some(promise)) => Some(promise),
-                _ => return self.refuse_peer(ticket, Refusal::Overloaded),
-            },
-            _ => None,
-        };
-        match read(&self.engine, places, listed, self.io.wall_ms()).await {
-            Ok((looked_at, cells)) => {
-                add(&self.repair.sent, cells.len());
-                let answer = then.read(looked_at, cells);
-                self.doubt_if_equal(scope, span, &answer);
-                self.answer_repair(ticket, answer);
-            }
-            Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
+/// Answers with what the asker lacks. A large value waits until there is room for it.
+async fn serve_copies(
+    cluster: &Cluster,
+    ticket: &Ticket,
+    (scope, span): (&Scope, &Span),
+    (places, listed): (&[Place], &[FoundCell]),
+    then: ringkv_cluster::repair::Reading,
+    deadline: Mono,
+) {
+    let (_permit, large) = match room_for_copies(cluster, places, listed).await {
+        Ok(room) => room,
+        Err(error) => return cluster.refuse_peer(ticket, refusal_of(&error)),
+    };
+    let promise = match (&ticket.origin, large) {
+        (Origin::Peer(conn), Some(len)) => match within(&cluster.io, deadline, conn.promise(len)).await {
+            Some(Some(promise)) => Some(promise),
+            _ => return cluster.refuse_peer(ticket, Refusal::Overloaded),
+        },
+        _ => None,
+    };
+    match read(&cluster.engine, places, listed, cluster.io.wall_ms()).await {
+        Ok((looked_at, cells)) => {
+            add(&cluster.repair.sent, cells.len());
+            let answer = then.read(looked_at, cells);
+            doubt_if_equal(cluster, scope, span, &answer);
+            answer_repair(cluster, ticket, answer);
         }
-        drop(promise);
+        Err(error) => cluster.refuse_peer(ticket, refusal_of(&error)),
     }
+    drop(promise);
+}
 
-    fn answer_repair(&self, ticket: &Ticket, answer: Answer) {
-        self.answer_frame(ticket, self.repair_frame(ticket, answer), true);
-    }
+fn answer_repair(cluster: &Cluster, ticket: &Ticket, answer: Answer) {
+    cluster.answer_frame(ticket, repair_frame(cluster, ticket, answer), true);
+}
 
-    fn repair_frame(&self, ticket: &Ticket, answer: Answer) -> Vec<u8> {
-        let mut frame = Vec::new();
-        encode_repair(&mut frame, ticket.id, Head { epoch: self.epoch(), deadline_ms: 0 }, &RepairMessage::Answer(answer));
-        frame
-    }
+fn repair_frame(cluster: &Cluster, ticket: &Ticket, answer: Answer) -> Vec<u8> {
+    let mut frame = Vec::new();
+    encode_repair(&mut frame, ticket.id, Head { epoch: cluster.epoch(), deadline_ms: 0 }, &RepairMessage::Answer(answer));
+    frame
 }

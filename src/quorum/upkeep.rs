@@ -1,6 +1,7 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
+use crate::metadata::decisions;
 use crate::metadata::stored_routing;
 use crate::metadata::{announce, bridge};
 use crate::repair::{catch_up, forget};
@@ -29,11 +30,11 @@ pub fn begin(cluster: &Rc<Cluster>) {
     let ours = cluster.clone();
     drop(io.spawn(Class::Background, async move { ours.handoff.keep_tidy(&ours).await }));
     let ours = cluster.clone();
-    drop(io.spawn(Class::Foreground, async move { ours.keep_ceiling().await }));
+    drop(io.spawn(Class::Foreground, async move { ours.clock.keep_ceiling().await }));
     drop(io.spawn(Class::Foreground, crate::metadata::standing::keep_noting_log(cluster.clone())));
     if cluster.engine.doubts_wall_clock() {
         let ours = cluster.clone();
-        drop(io.spawn(Class::Foreground, async move { ours.keep_trusted_time().await }));
+        drop(io.spawn(Class::Foreground, async move { ours.clock.keep_trusted_time().await }));
     }
     cluster.engine.keep_versions();
     repair::start(cluster);
@@ -51,6 +52,6 @@ pub fn begin(cluster: &Rc<Cluster>) {
             }
         }
         let ours = cluster.clone();
-        drop(io.spawn(Class::Background, async move { ours.compare_with_all().await }));
+        drop(io.spawn(Class::Background, async move { decisions::compare_with_all(&ours).await }));
     }
 }

@@ -38,7 +38,12 @@ use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_peers::{Notice, Peers};
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::Merging;
+use ringkv_quorum::metadata::namespace_changes;
+use ringkv_quorum::moves::stalls;
+use ringkv_quorum::regions::receive;
 use ringkv_quorum::repair::hints::Handoff;
+use ringkv_quorum::repair::witness;
+use ringkv_quorum::serving::scan;
 use ringkv_quorum::{metadata::decisions, metadata::standing, serving::replicate};
 use ringkv_redis::client::rights::end_forbidden;
 use ringkv_redis::jobs::lanes::Lanes;
@@ -589,9 +594,9 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::Usage { report }) => ringkv_quorum::metadata::usage::take(&shard.common, &ticket, report),
                     Ok(Errand::Partitions { bytes }) => convert::on_errand(&shard, ticket, bytes),
                     Ok(Errand::DecideNamespaces { bytes }) => {
-                        shard.cluster.iter().for_each(|cluster| cluster.answer_about_namespaces(&ticket, head, bytes));
+                        shard.cluster.iter().for_each(|cluster| namespace_changes::answer_about_namespaces(cluster, &ticket, head, bytes));
                     }
-                    Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
+                    Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| stalls::tell_progress(cluster, &ticket)),
                     Ok(Errand::Announcement) => {
                         shard.cluster.iter().for_each(|cluster| ringkv_quorum::metadata::announce::give(cluster, &ticket))
                     }
@@ -599,13 +604,15 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::Sizes { report }) => size_limits::exchange(&shard.common, &ticket, report),
                     Ok(Errand::Lives { lives }) => shard.cluster.iter().for_each(|cluster| standing::hear(cluster, &ticket, lives)),
                     Ok(Errand::Mend { question }) => {
-                        shard.cluster.iter().for_each(|cluster| cluster.give_remains(ticket.clone(), head, question))
+                        shard.cluster.iter().for_each(|cluster| witness::give_remains(cluster, ticket.clone(), head, question))
                     }
                     Ok(Errand::Cells { question }) => {
-                        shard.cluster.iter().for_each(|cluster| cluster.answer_about_cells(ticket.clone(), head, question))
+                        shard.cluster.iter().for_each(|cluster| receive::answer_about_cells(cluster, ticket.clone(), head, question))
                     }
                     Ok(Errand::HandOver) => shard.cluster.iter().for_each(|cluster| for_redis::hand_over_for_peer(cluster, &ticket)),
-                    Ok(Errand::List { question }) => shard.cluster.iter().for_each(|cluster| cluster.give_listing(&ticket, head, question)),
+                    Ok(Errand::List { question }) => {
+                        shard.cluster.iter().for_each(|cluster| scan::give_listing(cluster, &ticket, head, question))
+                    }
                     _ => shard.merging.on_errand(ticket, head, bytes),
                 }
             }

@@ -98,11 +98,11 @@ impl Merging {
         }
         let lacking = match (&self.cluster, level) {
             (Some(cluster), _) => {
-                if !cluster.has_compared_clocks() {
-                    Box::pin(cluster.stamps_are_safe()).await?;
+                if !cluster.clock.has_compared() {
+                    Box::pin(cluster.clock.stamps_are_safe()).await?;
                 }
-                cluster.why_not_stamp().map_or(Ok(()), Err)?;
-                cluster.roster(work.key.namespace, work.key.token).lacks_writers(level, |node| cluster.is_alive(node))
+                cluster.clock.why_not_stamp().map_or(Ok(()), Err)?;
+                cluster.ring.roster(work.key.namespace, work.key.token).lacks_writers(level, |node| cluster.is_alive(node))
             }
             (None, Level::Exactly(need @ 2..)) if level != Level::EACH_QUORUM => Some((need.into(), 1)),
             (None, _) => None,
@@ -162,7 +162,7 @@ impl Merging {
     /// Whether a read may store the value that it has merged. In a linked namespace that would outlive a delete in another region. This
     /// replica may have missed the link, but then a majority has refused its read (S9).
     fn may_write_back(&self, key: KeyRef<'_>, level: Level) -> bool {
-        let roster = self.cluster.as_ref().map(|cluster| cluster.roster(key.namespace, key.token));
+        let roster = self.cluster.as_ref().map(|cluster| cluster.ring.roster(key.namespace, key.token));
         !self.is_linked(key.namespace) && roster.is_none_or(|roster| 2 * roster.readers(level) > roster.owners().len())
     }
 

@@ -5,6 +5,7 @@ use super::Merging;
 use super::failure::Failure;
 use super::run::Ran;
 use crate::serving::listing::PageWanted;
+use crate::serving::scan;
 use crate::serving::scan::READS_AT_ONCE;
 use ringkv_base::limits::{CHUNK_BYTES, SCAN_ENTRIES_MAX};
 use ringkv_base::record::{NamespaceId, Token, Version, token_of, vnode_of};
@@ -67,7 +68,7 @@ impl Merging {
         let Some(cluster) = self.cluster.as_ref().filter(|_| level != Level::One) else {
             return Ok(self.engine.keys_with_fields(namespace, first).await?);
         };
-        match cluster.list_at(level, &PageWanted { namespace, first, ..PageWanted::default() }, deadline).await {
+        match scan::list_at(cluster, level, &PageWanted { namespace, first, ..PageWanted::default() }, deadline).await {
             Ok(page) => Ok((page.keys.into_iter().map(|(key, _)| key).collect(), page.last.and_then(|key| token_of(&key).checked_add(1)))),
             Err(Outcome::Unavailable { need, alive, .. }) => Err(Failure::unavailable((need, alive))),
             Err(_) => Err(Failure::late()),

@@ -67,7 +67,7 @@ impl Merging {
         let request = decode_request(form, body).expect("decoded once before");
         let (deadline, vnode) = (self.deadline(request.deadline_ms), self.vnode_asked(&request));
         let mut forwarded = None;
-        if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.gives_dots(request.namespace, vnode)) {
+        if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.store.gives_dots(request.namespace, vnode)) {
             forwarded = Box::pin(self.forward(cluster, &request, Errand::Forward { form, id: ticket.id, body }, deadline)).await?;
         }
         let (frames, _reservation) = match forwarded {
@@ -107,8 +107,8 @@ impl Merging {
         deadline: Mono,
     ) -> Result<Option<Vec<u8>>, Failure> {
         let vnode = self.vnode_asked(request);
-        while !cluster.gives_dots(request.namespace, vnode) {
-            let roster = cluster.roster(request.namespace, self.first_token(vnode));
+        while !cluster.store.gives_dots(request.namespace, vnode) {
+            let roster = cluster.ring.roster(request.namespace, self.first_token(vnode));
             if !roster.owners().iter().any(|node| cluster.is_alive(*node)) {
                 return Err(Failure::unavailable((1, 0)));
             }
@@ -154,7 +154,7 @@ impl Merging {
         let request = decode_request(form, body).map_err(|_| Refusal::NotReplica)?;
         let (namespace, vnode) = (request.namespace, self.vnode_asked(&request));
         let is_here = vnode < self.node.vnodes && core_of(vnode, self.node.cores) == self.core();
-        if !is_here || !self.is_merging(namespace) || !cluster.gives_dots(namespace, vnode) || self.is_closing() {
+        if !is_here || !self.is_merging(namespace) || !cluster.store.gives_dots(namespace, vnode) || self.is_closing() {
             return Err(Refusal::NotReplica);
         }
         let failure = match self.carry_out(&request, id, self.deadline(head.deadline_ms)).await {

@@ -27,7 +27,7 @@ impl Merging {
     /// As long as the core lives.
     pub async fn keep_sweeping(self: Rc<Merging>) {
         let pause =
-            Duration::from_millis(self.cluster.as_ref().map_or(ROUND_PAUSE_MS, |cluster| cluster.forget_lag_ms().min(ROUND_PAUSE_MS)));
+            Duration::from_millis(self.cluster.as_ref().map_or(ROUND_PAUSE_MS, |cluster| cluster.forget.times.lag_ms.min(ROUND_PAUSE_MS)));
         let (mut clean_until, mut seen) = (BTreeMap::new(), (0, 0));
         while !self.is_ending() {
             self.io.sleep(pause).await;
@@ -52,8 +52,9 @@ impl Merging {
     /// The other replicas, if this one is to tidy a vnode now.
     fn witnesses(&self, namespace: NamespaceId, vnode: u32) -> Option<Vec<u64>> {
         let Some(cluster) = &self.cluster else { return Some(Vec::new()) };
-        let (nodes, moves) = (cluster.party(namespace, vnode), cluster.topology().replicas(vnode, cluster.rf(namespace)).pending.is_some());
-        let may_stamp = cluster.may_stamp() && cluster.why_not_stamp().is_none();
+        let (nodes, moves) =
+            (cluster.ring.party(namespace, vnode), cluster.topology().replicas(vnode, cluster.ring.rf(namespace)).pending.is_some());
+        let may_stamp = cluster.clock.may_stamp() && cluster.clock.why_not_stamp().is_none();
         let is_due = !moves && may_stamp && leads(namespace, vnode, &nodes, cluster.me) && nodes.iter().all(|node| cluster.is_alive(*node));
         is_due.then(|| nodes.into_iter().filter(|node| *node != cluster.me).collect())
     }

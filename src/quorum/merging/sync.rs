@@ -4,16 +4,15 @@ use super::Merging;
 use super::failure::Failure;
 use super::open::OpenKey;
 use crate::cluster::Cluster;
-use crate::serving::replicate::refusal_of;
 use crate::serving::shares::first;
-use ringkv_base::record::{Kind, NamespaceId, Version};
+use crate::store::{Store, refusal_of};
+use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::BEHIND_RETRY;
 use ringkv_conflict::compare::{self, Differences, RANGES_MAX};
 use ringkv_conflict::state::ShareCell;
-use ringkv_engine::KeyRef;
+use ringkv_engine::{EngineError, KeyRef};
 use ringkv_io::within;
-use ringkv_regions::cell::Cell;
 use ringkv_runtime::errand::Errand;
 use ringkv_wire::command::{ErrorCode, Level};
 use ringkv_wire::peer::{Head, Refusal};
@@ -35,21 +34,14 @@ pub(super) struct Work<'a> {
 impl Merging {
     /// Stores shares here. The key in memory hears of them at once.
     pub(super) fn store(&self, Work { key, open, .. }: Work<'_>, cells: &[ShareCell]) -> Result<(), Failure> {
-        let Some(oldest) = cells.iter().map(|cell| cell.version).min() else { return Ok(()) };
+        if cells.is_empty() {
+            return Ok(());
+        }
         self.check_tenure(key, open)?;
-        if self.cluster.as_ref().is_some_and(|cluster| !cluster.passes_fence(key, oldest)) {
-            return Err(Failure::new(ErrorCode::Overloaded, "the replicas of this key are being repaired; try again"));
-        }
-        let mut batch = self.engine.batch(true);
-        cells.iter().for_each(|cell| batch.push(key, Kind::Field, &cell.element, &cell.cell()));
-        let written = self.engine.write(&batch);
-        self.engine.give_back(batch);
-        self.cluster.iter().for_each(|cluster| cluster.repair.trees.mark_dirty(key.namespace, key.token));
-        let seq = written?;
-        for (cluster, cell) in self.cluster.iter().cycle().zip(cells) {
-            cluster.owe(key, &Cell { key: key.key, element: Some(&cell.element), record: cell.cell() }, seq);
-        }
-        Ok(())
+        Store::put_shares(self.cluster.as_ref().map(|cluster| &cluster.store), &self.engine, key, cells).map_err(|error| match error {
+            EngineError::Superseded => Failure::new(ErrorCode::Overloaded, "the replicas of this key are being repaired; try again"),
+            error => error.into(),
+        })
     }
 
     pub(super) fn is_linked(&self, namespace: NamespaceId) -> bool {
@@ -59,8 +51,9 @@ impl Merging {
     /// The vnode has not left this node since the key was opened.
     pub(super) fn check_tenure(&self, key: KeyRef<'_>, open: &OpenKey) -> Result<(), Failure> {
         let vnode = self.engine.vnode_of(key);
-        let is_here =
-            |cluster: &Rc<Cluster>| cluster.gives_dots(key.namespace, vnode) && self.engine.tenure(key.namespace, vnode) == open.tenure;
+        let is_here = |cluster: &Rc<Cluster>| {
+            cluster.store.gives_dots(key.namespace, vnode) && self.engine.tenure(key.namespace, vnode) == open.tenure
+        };
         self.cluster.as_ref().is_none_or(is_here).then_some(()).ok_or_else(|| Failure::new(ErrorCode::Overloaded, "the key has just moved"))
     }
 
@@ -83,7 +76,7 @@ impl Merging {
     ) -> Result<(), Failure> {
         while self.io.now() < work.deadline {
             self.check_tenure(work.key, work.open)?;
-            let roster = cluster.roster(work.key.namespace, work.key.token);
+            let roster = cluster.ring.roster(work.key.namespace, work.key.token);
             let others: Vec<u64> = roster.owners().iter().copied().filter(|node| *node != cluster.me && cluster.is_alive(*node)).collect();
             let need = roster.readers(level);
             if others.len() + 1 < need {
@@ -153,7 +146,7 @@ impl Merging {
         // Below the ceiling the promise outlasts a restart.
         self.engine.make_ceiling_durable(Version::put(above, 0)).await.map_err(|error| refusal_of(&error))?;
         let open = self.keys.open(self, key).await.map_err(|error| refusal_of(&error))?;
-        cluster.may_read(head, key)?;
+        cluster.store.may_read(head, key)?;
         self.check_tenure(key, &open).map_err(|_| Refusal::NotReplica)?;
         self.engine.with_clock(|clock| clock.observe(above));
         open.was_used.update(|was_used| was_used || above == 0);

@@ -34,10 +34,11 @@ pub(crate) async fn keep_publishing(cluster: Rc<Cluster>, bridge: Arc<DatabasesB
 
 fn publish(cluster: &Cluster, bridge: &DatabasesBridge) {
     let topology = cluster.topology();
-    let addresses: Vec<_> = topology.nodes().iter().filter_map(|node| Some((node.spec.id, cluster.address_of(node.spec.id)?))).collect();
+    let addresses: Vec<_> =
+        topology.nodes().iter().filter_map(|node| Some((node.spec.id, cluster.ring.address_of(node.spec.id)?))).collect();
     let (now, wall_ms) = (cluster.io.now(), cluster.io.host_wall_ms());
     let why_refused =
-        cluster.clock_is_refused(now, wall_ms).or_else(|| ended_certificate(wall_ms)).or_else(|| cluster.watcher.as_ref()?.why_blocked());
+        cluster.clock.why_refused(now, wall_ms).or_else(|| ended_certificate(wall_ms)).or_else(|| cluster.watcher.as_ref()?.why_blocked());
     let doubted = health::doubted(cluster, &topology);
     let contacts = Arc::new(contacts(cluster, &topology, &doubted));
     let is_same = |last: Arc<Directory>| {

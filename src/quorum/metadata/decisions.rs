@@ -5,15 +5,16 @@
 //! every other node's once in a while, so a node that was away when they changed gets them when it is back.
 
 use crate::cluster::{Cluster, lost_disk};
+use crate::store::records::{self, key_of};
 use ringkv_base::limits::{CLUSTER_VERSION, PEER_FRAME_BYTES_MAX};
-use ringkv_base::record::{NAMESPACE_SYSTEM, Version};
+use ringkv_base::record::Version;
 use ringkv_base::time::{HLC_COUNTER_BITS, Mono};
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::codec as topology_codec;
 use ringkv_cluster::topology::codec::DecodeError;
 use ringkv_cluster::topology::decide::{Acceptor, Register, acceptors};
 use ringkv_cluster::topology::{Change, Topology};
-use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
+use ringkv_engine::{Engine, EngineError, Seq};
 use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, Io, Task};
 use ringkv_peers::links::At;
@@ -28,7 +29,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The key in the system's namespace under which the topology lies; token 0 belongs to core 0 whatever the number of cores.
+/// The key in the system's namespace under which the topology lies.
 const TOPOLOGY_KEY: &[u8] = b"topology";
 /// Beside it, the node's id in its cluster, where the data folder was made by a node alone, which drew another.
 const NAME_KEY: &[u8] = b"name";
@@ -46,10 +47,6 @@ const TELL_MAX: Duration = Duration::from_secs(1);
 /// Of the namespaces that a new node of a cluster begins with: older than any that somebody made, so what other nodes have goes before it.
 pub fn first_table() -> Version {
     Version::put(1 << HLC_COUNTER_BITS, 0)
-}
-
-fn key_of(key: &'static [u8]) -> KeyRef<'static> {
-    KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key }
 }
 
 fn corrupt(what: &str, error: &dyn std::fmt::Display) -> EngineError {
@@ -135,9 +132,7 @@ async fn check_name(engine: &Engine, plan: &ClusterPlan, whose: &Whose<'_>, now_
 
 /// Durable with what is written next.
 fn store_name(engine: &Engine, node: u64) -> Result<Seq, EngineError> {
-    let mut batch = Batch::new(true);
-    batch.put_value(key_of(NAME_KEY), &node.to_le_bytes(), engine.next_version(), 0);
-    engine.write(&batch)
+    records::put(engine, key_of(NAME_KEY), &node.to_le_bytes(), engine.next_version())
 }
 
 /// What this node has promised and accepted; nothing where it never was asked.
@@ -153,9 +148,7 @@ async fn load_register(engine: &Engine, key: &'static [u8], now_ms: u64) -> Resu
 
 /// Stores a register; durable when the log is, up to what this gives.
 pub(crate) fn store_register(engine: &Engine, key: &'static [u8], register: &[u8]) -> Result<Seq, EngineError> {
-    let mut batch = Batch::new(true);
-    batch.put_value(key_of(key), register, engine.next_version(), 0);
-    engine.write(&batch)
+    records::put(engine, key_of(key), register, engine.next_version())
 }
 
 /// Returns when it is durable. A program that does not know its version refuses the folder before it could meet anything of that version.
@@ -163,9 +156,7 @@ async fn store_topology(engine: &Engine, topology: &Topology) -> Result<(), Engi
     engine.raise_format(topology.version()).await?;
     let mut bytes = Vec::new();
     topology_codec::encode(topology, &mut bytes);
-    let mut batch = Batch::new(true);
-    batch.put_value(key_of(TOPOLOGY_KEY), &bytes, engine.next_version(), 0);
-    engine.wait_durable(engine.write(&batch)?).await
+    engine.wait_durable(records::put(engine, key_of(TOPOLOGY_KEY), &bytes, engine.next_version())?).await
 }
 
 /// Reads a table of namespaces behind its version, as nodes send it.
@@ -186,10 +177,10 @@ impl Cluster {
     /// Asks a node for its topology, which is newer; where it cannot be asked, another. Until one has come it is asked for again (`moves`).
     pub(crate) fn fetch_topology(self: &Rc<Cluster>, node: u64) {
         self.moves.chase(node);
-        let is_known = node != self.me && self.address_of(node).is_some() && self.is_alive(node);
+        let is_known = node != self.me && self.ring.address_of(node).is_some() && self.is_alive(node);
         let node = if is_known { Some(node) } else { self.any_other() };
         let Some(node) = node.filter(|_| self.may_ask_topology()) else { return };
-        self.tell(node, &Message::FetchTopology);
+        tell(self, node, &Message::FetchTopology);
     }
 
     /// Whether a topology may be asked for now; it is then taken for asked for.
@@ -202,24 +193,16 @@ impl Cluster {
         may
     }
 
-    /// Tells a node about topologies, where it can be told now.
-    fn tell(self: &Rc<Cluster>, node: u64, message: &Message<'_>) {
-        if let Ok(link) = self.link(At { node, core: 0 }) {
-            let now = self.io.now();
-            self.say(&link, 0, self.head(now, Some(now.plus(TELL_MAX))), message);
-        }
-    }
-
     /// A node knows an older topology.
     pub(crate) fn correct(self: &Rc<Cluster>, node: u64) {
-        self.tell(node, &Message::Correct);
+        tell(self, node, &Message::Correct);
     }
 
     /// Who was corrected knows no way to this node, and asks over the link that it was told over.
     pub(crate) fn give_topology(self: &Rc<Cluster>, node: u64) {
         let mut bytes = Vec::new();
         topology_codec::encode(&self.topology(), &mut bytes);
-        self.tell(node, &Message::Topology { bytes: &bytes });
+        tell(self, node, &Message::Topology { bytes: &bytes });
     }
 
     /// Any node of the topology that seems to be there.
@@ -276,54 +259,6 @@ impl Cluster {
         true
     }
 
-    /// Namespaces from another node: stored, and told to all cores, if they are newer.
-    pub(crate) fn take_namespaces(self: &Rc<Cluster>, ticket: Ticket, bytes: &[u8], deadline: Mono) {
-        let Some((version, table)) = read_namespaces(bytes) else {
-            self.stats.malformed();
-            return self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Refused { why: Refusal::NotReplica });
-        };
-        if !self.admit.begin() {
-            return self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Refused { why: Refusal::Overloaded });
-        }
-        let cluster = self.clone();
-        drop(self.io.spawn(Class::Foreground, async move {
-            cluster.await_factors(&table, deadline).await;
-            let _guard = cluster.locks.lock(0).await;
-            let ours = cluster.namespaces_version.get();
-            if !cluster.knows_factors(&table) {
-                cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Refused { why: Refusal::NotReplica });
-            } else if ours > version {
-                cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Namespaces { bytes: &cluster.namespaces_bytes() });
-            } else if ours == version {
-                cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Stored { holds: Holds::Same });
-            } else {
-                let answer = match cluster.adopt_namespaces(table, version).await {
-                    Ok(()) => Message::Stored { holds: Holds::Stored },
-                    Err(_) => Message::Refused { why: Refusal::Stopped },
-                };
-                cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &answer);
-            }
-            cluster.admit.end();
-        }));
-    }
-
-    /// The topology has the replication factors of all these namespaces. Before that a table is not taken: moves would overlook them.
-    fn knows_factors(self: &Rc<Cluster>, table: &NamespaceTable) -> bool {
-        let topology = self.topology();
-        let knows = table.rows().iter().all(|row| topology.has_factor(row.replicas.into()));
-        if !knows && let Some(node) = self.any_other() {
-            self.fetch_topology(node);
-        }
-        knows
-    }
-
-    /// What was decided before a table was made is on its way as the table is.
-    async fn await_factors(self: &Rc<Cluster>, table: &NamespaceTable, deadline: Mono) {
-        while !self.knows_factors(table) && self.io.now() < deadline {
-            self.io.sleep(FETCH_EVERY).await;
-        }
-    }
-
     /// Sees to it that there may be namespaces with `rf` replicas. Err: why there may not.
     pub async fn decide_factor(self: &Rc<Cluster>, rf: usize, deadline: Mono) -> Result<(), String> {
         if self.topology().has_factor(rf) {
@@ -331,19 +266,6 @@ impl Cluster {
         }
         let change = |ours: &Topology| Ok((!ours.has_factor(rf)).then_some(Change::Factor { rf }));
         self.propose(change, deadline).await.map(|_| ())
-    }
-
-    fn namespaces_bytes(&self) -> Vec<u8> {
-        let mut bytes = self.namespaces_version.get().to_bytes().to_vec();
-        bytes.extend_from_slice(&self.namespaces().encode());
-        bytes
-    }
-
-    async fn adopt_namespaces(self: &Rc<Cluster>, table: NamespaceTable, version: Version) -> Result<(), EngineError> {
-        self.engine.observe(version);
-        self.store_namespaces(&table, version).await?;
-        self.publish_namespaces(Arc::new(table));
-        Ok(())
     }
 
     /// Core 0, at its start: reads what this node has promised and accepted of the next table.
@@ -356,15 +278,15 @@ impl Cluster {
     /// Stores a table that came from another node or from a decision, unless ours is as new. False: it cannot be taken now.
     pub(crate) async fn take_newer_namespaces(self: &Rc<Cluster>, bytes: &[u8], deadline: Mono) -> bool {
         let Some((version, table)) = read_namespaces(bytes) else { return false };
-        self.await_factors(&table, deadline).await;
+        await_factors(self, &table, deadline).await;
         let _guard = self.locks.lock(0).await;
-        self.knows_factors(&table) && (version <= self.namespaces_version.get() || self.adopt_namespaces(table, version).await.is_ok())
+        knows_factors(self, &table) && (version <= self.namespaces_version.get() || adopt_namespaces(self, table, version).await.is_ok())
     }
 
     /// Begins `compare_namespaces` as a task.
     pub(crate) fn begin_comparing_namespaces(self: &Rc<Cluster>, node: u64) -> Task<bool> {
         let cluster = self.clone();
-        self.io.spawn(Class::Foreground, async move { cluster.compare_namespaces(node).await })
+        self.io.spawn(Class::Foreground, async move { compare_namespaces(&cluster, node).await })
     }
 
     /// Tells every other node the namespaces; those that could not be told now are told when the nodes compare. False: none of
@@ -378,46 +300,115 @@ impl Cluster {
         }
         any
     }
+}
 
-    /// False: no answer, or one that cannot be taken yet.
-    async fn compare_namespaces(self: &Rc<Cluster>, node: u64) -> bool {
-        let deadline = self.io.now().plus(TELL_MAX);
-        let bytes = self.namespaces_bytes();
-        let question = tell_namespaces(self.topology().version(), &bytes);
-        let answer = self.requests.ask(self, At { node, core: 0 }, &question, deadline).await;
-        let Some(answer) = answer else { return false };
+/// Tells a node about topologies, where it can be told now.
+fn tell(cluster: &Rc<Cluster>, node: u64, message: &Message<'_>) {
+    if let Ok(link) = cluster.link(At { node, core: 0 }) {
+        let now = cluster.io.now();
+        cluster.say(&link, 0, cluster.head(now, Some(now.plus(TELL_MAX))), message);
+    }
+}
+
+/// Namespaces from another node: stored, and told to all cores, if they are newer.
+pub(crate) fn take_namespaces(cluster: &Rc<Cluster>, ticket: Ticket, bytes: &[u8], deadline: Mono) {
+    let Some((version, table)) = read_namespaces(bytes) else {
+        cluster.stats.malformed();
+        return cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Refused { why: Refusal::NotReplica });
+    };
+    if !cluster.admit.begin() {
+        return cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Refused { why: Refusal::Overloaded });
+    }
+    let this = cluster.clone();
+    drop(cluster.io.spawn(Class::Foreground, async move {
+        await_factors(&this, &table, deadline).await;
+        let _guard = this.locks.lock(0).await;
+        let ours = this.namespaces_version.get();
+        if !knows_factors(&this, &table) {
+            this.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Refused { why: Refusal::NotReplica });
+        } else if ours > version {
+            this.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Namespaces { bytes: &namespaces_bytes(&this) });
+        } else if ours == version {
+            this.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Stored { holds: Holds::Same });
+        } else {
+            let answer = match adopt_namespaces(&this, table, version).await {
+                Ok(()) => Message::Stored { holds: Holds::Stored },
+                Err(_) => Message::Refused { why: Refusal::Stopped },
+            };
+            this.answer_peer(&ticket, Receipt::FULFILLED, deadline, &answer);
+        }
+        this.admit.end();
+    }));
+}
+
+/// The topology has the replication factors of all these namespaces. Before that a table is not taken: moves would overlook them.
+fn knows_factors(cluster: &Rc<Cluster>, table: &NamespaceTable) -> bool {
+    let topology = cluster.topology();
+    let knows = table.rows().iter().all(|row| topology.has_factor(row.replicas.into()));
+    if !knows && let Some(node) = cluster.any_other() {
+        cluster.fetch_topology(node);
+    }
+    knows
+}
+
+/// What was decided before a table was made is on its way as the table is.
+async fn await_factors(cluster: &Rc<Cluster>, table: &NamespaceTable, deadline: Mono) {
+    while !knows_factors(cluster, table) && cluster.io.now() < deadline {
+        cluster.io.sleep(FETCH_EVERY).await;
+    }
+}
+
+fn namespaces_bytes(cluster: &Cluster) -> Vec<u8> {
+    let mut bytes = cluster.namespaces_version.get().to_bytes().to_vec();
+    bytes.extend_from_slice(&cluster.namespaces().encode());
+    bytes
+}
+
+async fn adopt_namespaces(cluster: &Rc<Cluster>, table: NamespaceTable, version: Version) -> Result<(), EngineError> {
+    cluster.engine.observe(version);
+    cluster.store_namespaces(&table, version).await?;
+    cluster.publish_namespaces(Arc::new(table));
+    Ok(())
+}
+
+/// False: no answer, or one that cannot be taken yet.
+async fn compare_namespaces(cluster: &Rc<Cluster>, node: u64) -> bool {
+    let deadline = cluster.io.now().plus(TELL_MAX);
+    let bytes = namespaces_bytes(cluster);
+    let question = tell_namespaces(cluster.topology().version(), &bytes);
+    let answer = cluster.requests.ask(cluster, At { node, core: 0 }, &question, deadline).await;
+    let Some(answer) = answer else { return false };
+    let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
+    for frame in reader.feed(&answer).flatten() {
+        if let Ok((_, Message::Namespaces { bytes })) = decode(&frame)
+            && !cluster.take_newer_namespaces(bytes, deadline).await
+        {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether most members have no namespace of one replica. This core's own table may be behind.
+pub(crate) async fn majority_knows_no_singles(cluster: &Rc<Cluster>) -> bool {
+    // A node answers the oldest of all tables with its own.
+    let bytes = [&Version::ZERO.to_bytes()[..], &cluster.namespaces().encode()].concat();
+    let (members, question) = (acceptors(&cluster.topology()), tell_namespaces(cluster.topology().version(), &bytes));
+    let has_singles = async |node: u64| {
+        let answer = cluster.requests.ask(cluster, At { node, core: 0 }, &question, cluster.io.now().plus(TELL_MAX)).await?;
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        for frame in reader.feed(&answer).flatten() {
-            if let Ok((_, Message::Namespaces { bytes })) = decode(&frame)
-                && !self.take_newer_namespaces(bytes, deadline).await
-            {
-                return false;
-            }
-        }
-        true
-    }
+        let (_, Message::Namespaces { bytes }) = decode(&reader.feed(&answer).next()?.ok()?).ok()? else { return None };
+        Some(read_namespaces(bytes)?.1.rows().iter().any(|row| cluster.ring.copies(row) == 1))
+    };
+    let said = all(members.iter().filter(|node| cluster.is_alive(**node)).map(|node| has_singles(*node)).collect()).await;
+    !said.contains(&Some(true)) && said.iter().flatten().count() >= majority(members.len())
+}
 
-    /// Whether most members have no namespace of one replica. This core's own table may be behind.
-    pub(crate) async fn majority_knows_no_singles(self: &Rc<Cluster>) -> bool {
-        // A node answers the oldest of all tables with its own.
-        let bytes = [&Version::ZERO.to_bytes()[..], &self.namespaces().encode()].concat();
-        let (members, question) = (acceptors(&self.topology()), tell_namespaces(self.topology().version(), &bytes));
-        let has_singles = async |node: u64| {
-            let answer = self.requests.ask(self, At { node, core: 0 }, &question, self.io.now().plus(TELL_MAX)).await?;
-            let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
-            let (_, Message::Namespaces { bytes }) = decode(&reader.feed(&answer).next()?.ok()?).ok()? else { return None };
-            Some(read_namespaces(bytes)?.1.rows().iter().any(|row| self.copies(row) == 1))
-        };
-        let said = all(members.iter().filter(|node| self.is_alive(**node)).map(|node| has_singles(*node)).collect()).await;
-        !said.contains(&Some(true)) && said.iter().flatten().count() >= majority(members.len())
-    }
-
-    /// Core 0, as long as the shard lives.
-    pub(crate) async fn compare_with_all(self: &Rc<Cluster>) {
-        while !self.io.is_shutting_down() && !self.is_closing() {
-            let has_compared = self.spread_namespaces().await;
-            // A node that has just started may know less than its clients.
-            self.io.sleep(if has_compared { COMPARE_EVERY } else { COMPARE_AGAIN }).await;
-        }
+/// Core 0, as long as the shard lives.
+pub(crate) async fn compare_with_all(cluster: &Rc<Cluster>) {
+    while !cluster.io.is_shutting_down() && !cluster.is_closing() {
+        let has_compared = cluster.spread_namespaces().await;
+        // A node that has just started may know less than its clients.
+        cluster.io.sleep(if has_compared { COMPARE_EVERY } else { COMPARE_AGAIN }).await;
     }
 }

@@ -1,6 +1,6 @@
 //! What the nodes know of each other and agree on: topology, namespaces, users and addresses.
 
-pub(crate) mod admin;
+pub mod admin;
 pub mod announce;
 pub mod bridge;
 pub mod care;

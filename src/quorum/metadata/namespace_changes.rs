@@ -5,8 +5,9 @@
 
 use crate::cluster::Cluster;
 use crate::metadata::decisions::{NAMESPACES_DECISION_KEY, read_namespaces, store_register};
+use crate::metadata::proposer;
 use crate::metadata::proposer::{ANSWER_MAX, Subject, TICK};
-use crate::serving::replicate::refusal_of;
+use crate::store::refusal_of;
 use ringkv_base::time::Mono;
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::FOUNDING_EPOCH;
@@ -41,16 +42,6 @@ impl Cluster {
         self.namespaces_version.get().hlc()
     }
 
-    async fn answers_probe(self: &Rc<Cluster>, node: u64, until: Mono) -> bool {
-        while self.is_alive(node) && self.io.now() < until {
-            if self.errand(node, 0, Errand::Probe, until).await.is_ok() {
-                return true;
-            }
-            self.io.sleep(TICK).await;
-        }
-        false
-    }
-
     /// Finds a majority of the members that can decide a change now, and fetches the newest table that they have.
     ///
     /// # Errors
@@ -60,7 +51,7 @@ impl Cluster {
         if members.is_empty() {
             return Err("the cluster has no members yet".to_owned());
         }
-        let answers = all(members.iter().map(|node| self.answers_probe(*node, until)).collect()).await;
+        let answers = all(members.iter().map(|node| answers_probe(self, *node, until)).collect()).await;
         let said = |answer| members.iter().zip(&answers).filter(move |(_, said)| **said == answer).map(|(node, _)| *node);
         if said(true).count() < majority(members.len()) {
             let (count, silent) = (members.len(), Vec::from_iter(said(false).map(|node| node.to_string())).join(", "));
@@ -81,7 +72,7 @@ impl Cluster {
             let version = self.engine.stamp(self.io.wall_ms());
             let among = (self.namespaces_epoch(), decide::acceptors(&self.topology()));
             let value = [&version.to_bytes()[..], &table.encode()].concat();
-            match self.decide(Subject::Namespaces(deciders), among, value, deadline).await {
+            match proposer::decide(self, Subject::Namespaces(deciders), among, value, deadline).await {
                 Outcome::Chosen(chosen) => {
                     if !self.take_newer_namespaces(&chosen, deadline).await {
                         return Err("the change was decided, but this node cannot store it; it may still happen".to_owned());
@@ -109,32 +100,44 @@ impl Cluster {
         }
         Err("other changes of the namespaces kept coming first; try again".to_owned())
     }
+}
 
+async fn answers_probe(cluster: &Rc<Cluster>, node: u64, until: Mono) -> bool {
+    while cluster.is_alive(node) && cluster.io.now() < until {
+        if cluster.errand(node, 0, Errand::Probe, until).await.is_ok() {
+            return true;
+        }
+        cluster.io.sleep(TICK).await;
+    }
+    false
+}
+
+impl Cluster {
     /// Puts a proposer's question to an acceptor.
     pub(crate) async fn ask_about_namespaces(self: &Rc<Cluster>, node: u64, question: &MoveMessage, deadline: Mono) -> Option<MoveMessage> {
         decode(&self.errand(node, 0, Errand::DecideNamespaces { bytes: &encode(question) }, deadline).await.ok()?)
     }
+}
 
-    /// Answers a proposer. A promise or an acceptance is durable before the answer leaves.
-    pub fn answer_about_namespaces(&self, ticket: &Ticket, head: Head, bytes: &[u8]) {
-        let (0, Some(MoveMessage::Decide(ask))) = (self.core(), decode(bytes)) else {
-            return self.refuse_peer(ticket, Refusal::NotReplica);
-        };
-        // M3: a founder that has lost its disk has forgotten its promises. It finds that out when it learns the topology.
-        if (head.epoch > FOUNDING_EPOCH) != self.topology().is_founded() {
-            return self.refuse_peer(ticket, Refusal::Behind { epoch: self.epoch() });
-        }
-        let epoch = self.namespaces_epoch();
-        let follows = |next: &[u8]| read_namespaces(next).is_some_and(|(version, _)| version.hlc() > epoch);
-        let step = self.namespaces_acceptor.borrow_mut().on_ask(epoch, ask, follows);
-        let (receipt, answer) = match step {
-            Step::Answer(answer) => (Receipt::FULFILLED, answer),
-            Step::Persist { register, then } => match store_register(&self.engine, NAMESPACES_DECISION_KEY, &register) {
-                Ok(seq) => (Receipt::of(seq), then),
-                Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
-            },
-        };
-        let bytes = encode(&MoveMessage::Decided(answer));
-        self.answer_peer(ticket, receipt, self.deadline(head.deadline_ms), &Message::Errand { bytes: &bytes });
+/// Answers a proposer. A promise or an acceptance is durable before the answer leaves.
+pub fn answer_about_namespaces(cluster: &Cluster, ticket: &Ticket, head: Head, bytes: &[u8]) {
+    let (0, Some(MoveMessage::Decide(ask))) = (cluster.core(), decode(bytes)) else {
+        return cluster.refuse_peer(ticket, Refusal::NotReplica);
+    };
+    // M3: a founder that has lost its disk has forgotten its promises. It finds that out when it learns the topology.
+    if (head.epoch > FOUNDING_EPOCH) != cluster.topology().is_founded() {
+        return cluster.refuse_peer(ticket, Refusal::Behind { epoch: cluster.epoch() });
     }
+    let epoch = cluster.namespaces_epoch();
+    let follows = |next: &[u8]| read_namespaces(next).is_some_and(|(version, _)| version.hlc() > epoch);
+    let step = cluster.namespaces_acceptor.borrow_mut().on_ask(epoch, ask, follows);
+    let (receipt, answer) = match step {
+        Step::Answer(answer) => (Receipt::FULFILLED, answer),
+        Step::Persist { register, then } => match store_register(&cluster.engine, NAMESPACES_DECISION_KEY, &register) {
+            Ok(seq) => (Receipt::of(seq), then),
+            Err(error) => return cluster.refuse_peer(ticket, refusal_of(&error)),
+        },
+    };
+    let bytes = encode(&MoveMessage::Decided(answer));
+    cluster.answer_peer(ticket, receipt, cluster.deadline(head.deadline_ms), &Message::Errand { bytes: &bytes });
 }

@@ -32,59 +32,51 @@ struct Inbox {
     came: Signal,
 }
 
-impl Cluster {
-    /// Proposes to the acceptors that `value` follows the epoch.
-    pub(crate) async fn decide(
-        self: &Rc<Cluster>,
-        subject: Subject<'_>,
-        among: (u64, Vec<u64>),
-        value: Vec<u8>,
-        deadline: Mono,
-    ) -> Outcome {
-        let (inbox, mut effects) = (Rc::new(Inbox::default()), Vec::new());
-        let (epoch, nonce) = (among.0, self.io.random_u64());
-        let mut proposer = Proposer::among(self.io.now(), (self.me, nonce), among, value, deadline, &mut effects);
-        loop {
-            for effect in effects.drain(..) {
-                match (effect, subject) {
-                    (Effect::Ask { to, .. }, Subject::Namespaces(asked)) if !asked.contains(&to) => {}
-                    (Effect::Ask { to, ask }, _) => self.ask_acceptor(subject, to, ask, &inbox),
-                    (Effect::Correct { node }, Subject::Topology) => self.correct(node),
-                    (Effect::Correct { node }, Subject::Namespaces(_)) => drop(self.begin_comparing_namespaces(node)),
-                    (Effect::Over(outcome), _) => return outcome,
-                }
-            }
-            race(inbox.came.wait(), self.io.sleep(TICK)).await;
-            while let Some((node, answer)) = { inbox.answers.borrow_mut().pop_front() } {
-                proposer.on_answer(self.io.now(), node, answer, self.io.random_u64(), &mut effects);
-            }
-            proposer.on_tick(self.io.now(), &mut effects);
-            let known = match subject {
-                Subject::Topology => self.epoch(),
-                Subject::Namespaces(_) => self.namespaces_epoch(),
-            };
-            if known > epoch && !effects.iter().any(|effect| matches!(effect, Effect::Over(_))) {
-                // This node has learned the decision in another way.
-                return Outcome::Newer { node: self.me };
+/// Proposes to the acceptors that `value` follows the epoch.
+pub(crate) async fn decide(cluster: &Rc<Cluster>, subject: Subject<'_>, among: (u64, Vec<u64>), value: Vec<u8>, deadline: Mono) -> Outcome {
+    let (inbox, mut effects) = (Rc::new(Inbox::default()), Vec::new());
+    let (epoch, nonce) = (among.0, cluster.io.random_u64());
+    let mut proposer = Proposer::among(cluster.io.now(), (cluster.me, nonce), among, value, deadline, &mut effects);
+    loop {
+        for effect in effects.drain(..) {
+            match (effect, subject) {
+                (Effect::Ask { to, .. }, Subject::Namespaces(asked)) if !asked.contains(&to) => {}
+                (Effect::Ask { to, ask }, _) => ask_acceptor(cluster, subject, to, ask, &inbox),
+                (Effect::Correct { node }, Subject::Topology) => cluster.correct(node),
+                (Effect::Correct { node }, Subject::Namespaces(_)) => drop(cluster.begin_comparing_namespaces(node)),
+                (Effect::Over(outcome), _) => return outcome,
             }
         }
+        race(inbox.came.wait(), cluster.io.sleep(TICK)).await;
+        while let Some((node, answer)) = { inbox.answers.borrow_mut().pop_front() } {
+            proposer.on_answer(cluster.io.now(), node, answer, cluster.io.random_u64(), &mut effects);
+        }
+        proposer.on_tick(cluster.io.now(), &mut effects);
+        let known = match subject {
+            Subject::Topology => cluster.epoch(),
+            Subject::Namespaces(_) => cluster.namespaces_epoch(),
+        };
+        if known > epoch && !effects.iter().any(|effect| matches!(effect, Effect::Over(_))) {
+            // This node has learned the decision in another way.
+            return Outcome::Newer { node: cluster.me };
+        }
     }
+}
 
-    fn ask_acceptor(self: &Rc<Cluster>, subject: Subject<'_>, to: u64, ask: Ask, inbox: &Rc<Inbox>) {
-        let (cluster, inbox) = (self.clone(), inbox.clone());
-        let is_topology = matches!(subject, Subject::Topology);
-        drop(self.io.spawn(Class::Foreground, async move {
-            let deadline = cluster.io.now().plus(ANSWER_MAX);
-            let question = MoveMessage::Decide(ask);
-            let answer = if is_topology {
-                cluster.requests.ask_move(&cluster, At { node: to, core: 0 }, &question, deadline).await
-            } else {
-                cluster.ask_about_namespaces(to, &question, deadline).await
-            };
-            if let Some(MoveMessage::Decided(answer)) = answer {
-                inbox.answers.borrow_mut().push_back((to, answer));
-                inbox.came.raise();
-            }
-        }));
-    }
+fn ask_acceptor(cluster: &Rc<Cluster>, subject: Subject<'_>, to: u64, ask: Ask, inbox: &Rc<Inbox>) {
+    let (ours, inbox) = (cluster.clone(), inbox.clone());
+    let is_topology = matches!(subject, Subject::Topology);
+    drop(cluster.io.spawn(Class::Foreground, async move {
+        let deadline = ours.io.now().plus(ANSWER_MAX);
+        let question = MoveMessage::Decide(ask);
+        let answer = if is_topology {
+            ours.requests.ask_move(&ours, At { node: to, core: 0 }, &question, deadline).await
+        } else {
+            ours.ask_about_namespaces(to, &question, deadline).await
+        };
+        if let Some(MoveMessage::Decided(answer)) = answer {
+            inbox.answers.borrow_mut().push_back((to, answer));
+            inbox.came.raise();
+        }
+    }));
 }

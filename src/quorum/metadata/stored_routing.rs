@@ -3,15 +3,15 @@
 //! A table is only a hint. An old one costs time, and a damaged one counts as none.
 
 use crate::cluster::Cluster;
+use crate::store::records;
 use ringkv_base::codec::Reader;
-use ringkv_base::record::NAMESPACE_SYSTEM;
-use ringkv_engine::{Batch, KeyRef};
+use ringkv_engine::KeyRef;
 use ringkv_peers::routing::RoutingTable;
 use ringkv_peers::watcher::LeaderWatcher;
 use std::rc::Rc;
 use std::time::Duration;
 
-const KEY: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: b"routing" };
+const KEY: KeyRef<'static> = records::key_of(b"routing");
 /// A leader has this long to send its table, before the stored one is used.
 const PATIENCE: Duration = Duration::from_millis(500);
 const STORE_EVERY: Duration = Duration::from_secs(1);
@@ -29,10 +29,9 @@ pub(crate) async fn keep(cluster: Rc<Cluster>, watcher: Rc<LeaderWatcher>) {
         if let Some(routing) =
             watcher.routing().filter(|routing| *routing != stored && !(routing.maps.is_empty() && stored.maps.is_empty()))
         {
-            let (mut batch, mut bytes) = (Batch::new(true), Vec::new());
+            let mut bytes = Vec::new();
             routing.put(&mut bytes);
-            batch.put_value(KEY, &bytes, cluster.engine.next_version(), 0);
-            if cluster.engine.write(&batch).is_ok() {
+            if records::put(&cluster.engine, KEY, &bytes, cluster.engine.next_version()).is_ok() {
                 stored = routing;
             }
         }

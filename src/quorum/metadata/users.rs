@@ -5,15 +5,15 @@
 
 use crate::cluster::Cluster;
 use crate::metadata::decisions;
+use crate::store::records;
 use ringkv_acl::audit::Deed;
 use ringkv_acl::files::{FOUNDING_MS, file_hash};
 use ringkv_acl::table::UserTable;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::TENANTS_VERSION;
-use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_base::time::Mono;
-use ringkv_engine::{Batch, EngineError, KeyRef};
+use ringkv_engine::{EngineError, KeyRef};
 use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, host};
 use ringkv_runtime::Common;
@@ -25,7 +25,7 @@ use ringkv_wire::peer::{Message, Refusal};
 use std::rc::Rc;
 use std::time::Duration;
 
-const KEY: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: b"users" };
+const KEY: KeyRef<'static> = records::key_of(b"users");
 /// How often it looks for changes: once there are users, and before.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 const IDLE_LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -91,9 +91,8 @@ async fn store(common: &Common) -> Result<(u64, Vec<u8>), EngineError> {
         (common.users.generation(), table, known.file_hash, known.stored)
     };
     if stored < generation {
-        let mut batch = Batch::new(true);
-        batch.put_value(KEY, &[&file_hash.to_le_bytes()[..], &table].concat(), common.engine.stamp(common.io.wall_ms()), 0);
-        common.engine.wait_durable(common.engine.write(&batch)?).await?;
+        let bytes = [&file_hash.to_le_bytes()[..], &table].concat();
+        common.engine.wait_durable(records::put(&common.engine, KEY, &bytes, common.engine.stamp(common.io.wall_ms()))?).await?;
         let mut known = common.users.known();
         known.stored = known.stored.max(generation);
     }

@@ -50,14 +50,12 @@ impl Report {
     }
 }
 
-impl Cluster {
-    /// Answers `Errand::Progress`.
-    pub fn tell_progress(&self, ticket: &Ticket) {
-        let of_databases = self.peers.as_ref().map(|peers| Mono(peers.bridge.copied_at.load(Ordering::Relaxed))).filter(|at| at.0 > 0);
-        let idle = self.moves.progress.copied_at.get().max(of_databases).map_or(Duration::MAX, |at| self.io.now().since(at));
-        let bytes = Report { idle, disk_fault: self.disk_fault().unwrap_or_default().to_owned() }.encode();
-        self.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Errand { bytes: &bytes });
-    }
+/// Answers `Errand::Progress`.
+pub fn tell_progress(cluster: &Cluster, ticket: &Ticket) {
+    let of_databases = cluster.peers.as_ref().map(|peers| Mono(peers.bridge.copied_at.load(Ordering::Relaxed))).filter(|at| at.0 > 0);
+    let idle = cluster.moves.progress.copied_at.get().max(of_databases).map_or(Duration::MAX, |at| cluster.io.now().since(at));
+    let bytes = Report { idle, disk_fault: cluster.disk_fault().unwrap_or_default().to_owned() }.encode();
+    cluster.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Errand { bytes: &bytes });
 }
 
 /// Core 0 calls this several times a second.
@@ -110,7 +108,7 @@ async fn inquire(cluster: &Rc<Cluster>, topology: &Topology) {
 async fn ask_cores(cluster: &Rc<Cluster>, node: u64) -> Option<Vec<Report>> {
     let mut reports = Vec::new();
     // The first vnodes lie on the cores in their order.
-    for vnode in 0..u32::from(cluster.cores_of(node)).min(cluster.node.vnodes) {
+    for vnode in 0..u32::from(cluster.ring.cores_of(node)).min(cluster.node.vnodes) {
         match cluster.errand(node, vnode, Errand::Progress, cluster.io.now().plus(ANSWER_MAX)).await {
             Ok(bytes) => reports.extend(Report::decode(&bytes)),
             Err(None | Some(Refusal::Stopped)) => return None,

@@ -1,186 +1,22 @@
 //! One core's part in carrying namespaces to their sinks. `ringkv_regions` has the rules, and docs/internals/regions.md their reasons.
 //!
-//! This file keeps what the core owes. `give` hands it to tools, `receive` stores what they bring, and `sessions` makes forgetting wait.
+//! `sinks` keeps what the core owes. `give` hands it to tools, `receive` passes on what they bring, and `sessions` makes
+//! forgetting wait.
 
 mod figures;
-mod give;
-mod receive;
+pub mod give;
+pub mod receive;
 mod sessions;
+pub mod sinks;
 
 use crate::cluster::Cluster;
-use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Record, Version};
-use ringkv_base::time::Mono;
-use ringkv_cluster::repair::forget::SessionId;
-use ringkv_engine::format::{parse_place, unescape};
-use ringkv_engine::{KeyRef, Seq};
-use ringkv_io::executor::signal::Signal;
-use ringkv_io::{Class, Io};
-use ringkv_regions::Planted;
-use ringkv_regions::accord::{Accord, Told};
-use ringkv_regions::backlog::Backlog;
-use ringkv_regions::cell::Cell;
-use ringkv_regions::ties::{SinkKind, Ties};
-use ringkv_runtime::flow::budget::Budget;
-use ringkv_wire::peer_moves::MarksIn;
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use ringkv_io::Class;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-/// The queues of all sinks take this part of a core's memory.
-const QUEUE_SHARE: usize = 16;
-const ROOM_BYTES_MIN: usize = 4 << 20;
 /// A region's queue becomes a mark when its first cell has waited this long.
 const STALE_MS: u64 = 3_000;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-type Pair = (NamespaceId, u32);
-
-/// One core's.
-pub(crate) struct Sinks {
-    /// Of the namespaces that have any. Most cores have none, and each put looks here.
-    ties: RefCell<BTreeMap<NamespaceId, Arc<Ties>>>,
-    backlog: RefCell<Backlog>,
-    accord: RefCell<Accord>,
-    /// The resolved point of each sink, as its reader has told it.
-    resolved: RefCell<BTreeMap<(NamespaceId, u64), Told>>,
-    /// The barrier that this replica has set at its fence (S8).
-    barriers: RefCell<BTreeMap<Pair, (SessionId, u64)>>,
-    /// The sessions that this core leads. `Some` is one that has ended, and the time from which another region may ask for the next.
-    sittings: RefCell<BTreeMap<Pair, Option<Mono>>>,
-    /// For the cells that this replica is storing.
-    room: Rc<Budget>,
-    /// For the values that it stores again with a renewed deadline. One of any size fits alone.
-    renewals: Rc<Budget>,
-    /// Raised when a sink has confirmed cells, or is gone.
-    confirmed: Signal,
-    /// Tells this start of the core from earlier ones.
-    life: u64,
-    has_started: std::cell::Cell<bool>,
-    pub(crate) planted: Option<Planted>,
-}
-
-impl Sinks {
-    pub(crate) fn new(io: &Io, seed: u64, memory_bytes: usize) -> Sinks {
-        let (planted, mut accord) = (io.planted(), Accord::default());
-        accord.planted = planted;
-        Sinks {
-            ties: RefCell::default(),
-            backlog: RefCell::new(Backlog::new(memory_bytes / QUEUE_SHARE, planted)),
-            accord: RefCell::new(accord),
-            resolved: RefCell::default(),
-            barriers: RefCell::default(),
-            sittings: RefCell::default(),
-            room: Budget::new((memory_bytes / QUEUE_SHARE).max(ROOM_BYTES_MIN)),
-            renewals: Budget::new(ROOM_BYTES_MIN),
-            confirmed: Signal::new(),
-            life: seed,
-            has_started: false.into(),
-            planted,
-        }
-    }
-
-    pub(crate) fn ties(&self, namespace: NamespaceId) -> Option<Arc<Ties>> {
-        self.ties.borrow().get(&namespace).cloned()
-    }
-
-    /// The region in the versions of a namespace (S2). `None`: it has never had a sink, so no version names one.
-    #[inline]
-    pub(crate) fn region(&self, namespace: NamespaceId) -> Option<u16> {
-        let is_named = !Planted::VersionWithoutRegion.is_in(self.planted);
-        self.ties.borrow().get(&namespace).map(|ties| if is_named { ties.own.region } else { 0 })
-    }
-
-    /// The links of all namespaces, as an old owner tells them to a new one.
-    pub(crate) fn links(&self) -> Option<MarksIn> {
-        let digest: u128 = self.ties.borrow().values().map(|ties| u128::from(ties.stamp())).sum();
-        (digest != 0).then_some(MarksIn { namespace: NAMESPACE_SYSTEM, fence: Version(digest), floor: Version::ZERO, is_empty: true })
-    }
-
-    pub(crate) fn stamp(&self, namespace: NamespaceId) -> u64 {
-        self.ties.borrow().get(&namespace).map_or(0, |ties| ties.stamp())
-    }
-}
-
-/// The cell at an encoded place that was checked.
-fn with_cell<R>(place: &[u8], record: Record<'_>, look: impl FnOnce(KeyRef<'_>, &Cell<'_>) -> R) -> R {
-    let parsed = parse_place(place).expect("a place of the engine");
-    let (key, is_share) = (unescape(parsed.escaped_key), parsed.kind == ringkv_base::record::Kind::Field);
-    let cell = Cell { key: &key, element: is_share.then_some(parsed.element), record };
-    look(KeyRef { namespace: parsed.namespace, token: parsed.token, key: &key }, &cell)
-}
-
-impl Cluster {
-    /// It changes when the cluster may have lost acknowledged writes: by a restore from files, or by `cluster lost`.
-    pub fn lineage(&self) -> u64 {
-        u64::from(self.key.restores()) << 32 ^ self.borrow_topology().era()
-    }
-
-    /// Follows a change of these namespaces, or of the topology.
-    pub(crate) fn set_lanes(&self, ids: &RangeInclusive<NamespaceId>) {
-        let (sinks, table, topology) = (&self.sinks, self.namespaces(), self.topology());
-        let all = BTreeMap::from_iter(table.rows().iter().filter_map(|row| Some((row.id, row.ties.clone()?))));
-        let has_sink = |namespace: NamespaceId, sink: u64| all.get(&namespace).is_some_and(|ties| ties.sink(sink).is_some());
-        sinks.accord.borrow_mut().retain(|namespace| all.contains_key(&namespace), has_sink);
-        sinks.resolved.borrow_mut().retain(|(namespace, sink), _| has_sink(*namespace, *sink));
-        sinks.barriers.borrow_mut().retain(|(namespace, _), _| all.contains_key(namespace));
-        sinks.sittings.borrow_mut().retain(|(namespace, _), ended| ended.is_none() || all.contains_key(namespace));
-        let mut backlog = sinks.backlog.borrow_mut();
-        backlog.retain_namespaces(|namespace| all.contains_key(&namespace));
-        let forgets = Planted::RestartOwesNothing.is_in(sinks.planted) && !sinks.has_started.get()
-            || Planted::NewOwnerOwesNothing.is_in(sinks.planted) && sinks.has_started.get() && ids.start() != ids.end();
-        for (&namespace, ties) in all.range(ids.clone()) {
-            let owed = Vec::from_iter(ties.sinks.iter().filter(|sink| sink.kind != SinkKind::Loader).map(|sink| (sink.id, sink.kind)));
-            let is_ours = |vnode: &u32| self.owner(self.first_token(*vnode)) == self.core() && self.has_copy(namespace, *vnode);
-            let with_owners = |vnode| (vnode, topology.replicas(vnode, self.rf(namespace)).owners.len());
-            let vnodes = Vec::from_iter((0..topology.vnodes()).filter(is_ours).map(with_owners));
-            let before = sinks.ties(namespace);
-            let mark = |id, vnode| {
-                let sink = ties.sink(id).filter(|_| !forgets)?;
-                // No session has waited for a sink that this replica did not know.
-                let is_new = sinks.has_started.get() && before.as_ref().is_none_or(|before| before.sink(id).is_none());
-                Some(if is_new && sink.owes_all { Version::ZERO } else { ties.mark(sink, self.engine.marks(namespace, vnode).floor) })
-            };
-            backlog.set_lanes(namespace, &owed, &vnodes, mark);
-        }
-        *sinks.ties.borrow_mut() = all;
-        sinks.confirmed.raise();
-    }
-
-    /// Rule S3: this replica has stored a cell as log record `seq`.
-    #[inline]
-    pub(crate) fn owe(&self, key: KeyRef<'_>, cell: &Cell<'_>, seq: Seq) {
-        if !self.sinks.backlog.borrow().is_empty() {
-            self.add_debt(key, cell, seq);
-        }
-    }
-
-    fn add_debt(&self, key: KeyRef<'_>, cell: &Cell<'_>, seq: Seq) {
-        let is_left_out = Planted::OnlyFirstReplicaOwes.is_in(self.sinks.planted)
-            && self.roster(key.namespace, key.token).owners().first() != Some(&self.me)
-            || Planted::NoRelay.is_in(self.sinks.planted) && Some(cell.record.newest().region()) != self.sinks.region(key.namespace);
-        if !is_left_out {
-            self.sinks.backlog.borrow_mut().owe((key.namespace, self.engine.vnode_of(key)), cell, seq, self.now_ms());
-        }
-    }
-
-    /// The same for cells at encoded places.
-    pub(crate) fn owe_copies(&self, copies: &[(&[u8], Record<'_>)], seq: Seq) {
-        if !self.sinks.backlog.borrow().is_empty() {
-            copies.iter().for_each(|(place, record)| with_cell(place, *record, |key, cell| self.add_debt(key, cell, seq)));
-        }
-    }
-
-    /// Rule S5: cells of a vnode have come by a road without a queue.
-    pub(crate) fn owe_vnode(&self, pair @ (namespace, vnode): Pair) {
-        if let Some(ties) = self.sinks.ties(namespace) {
-            let floor = self.engine.marks(namespace, vnode).floor;
-            self.sinks.backlog.borrow_mut().owe_all(pair, |sink| ties.sink(sink).map_or(Version::ZERO, |sink| ties.mark(sink, floor)));
-        }
-    }
-}
 
 /// Turns the queues of regions that do not answer into marks, for as long as the shard lives.
 pub(crate) fn start(cluster: &Rc<Cluster>) {
@@ -191,7 +27,7 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
             cluster.sinks.confirmed.until(|| !cluster.sinks.backlog.borrow().is_empty()).await;
             cluster.io.sleep(LOOK_EVERY).await;
             let now_ms = cluster.now_ms();
-            cluster.sinks.backlog.borrow_mut().spill_stale(now_ms.saturating_sub(STALE_MS.min(cluster.forget_lag_ms())), now_ms);
+            cluster.sinks.backlog.borrow_mut().spill_stale(now_ms.saturating_sub(STALE_MS.min(cluster.forget.times.lag_ms)), now_ms);
         }
     }));
 }

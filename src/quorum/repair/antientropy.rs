@@ -10,7 +10,7 @@ use ringkv_cluster::repair::forget::{Admit, Marks};
 use ringkv_cluster::repair::merkle::{Digest, is_compared};
 use ringkv_cluster::repair::{CellCopy, Entry, Listing, Scope, Span, tokens_of};
 use ringkv_engine::store::repair::{FoundCell, ListMax, TokenRange, check_copy};
-use ringkv_engine::{Cause, Engine, EngineError, Seq};
+use ringkv_engine::{Cause, Engine, EngineError};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -112,27 +112,6 @@ pub(crate) async fn admit<'c>(
     Ok((admitted, refused))
 }
 
-/// Stores what `admit` has just given. `stored` is called in the same turn, and all is durable when this returns.
-///
-/// # Errors
-/// As `Engine::write` and `Engine::wait_durable`: nothing is promised, and the question may be asked again.
-pub(crate) async fn write(
-    engine: &Engine,
-    trees: &Trees,
-    admitted: &[(&[u8], Record<'_>)],
-    now_ms: WallMs,
-    stored: impl FnOnce(Seq),
-) -> Result<(), EngineError> {
-    if admitted.is_empty() {
-        return Ok(());
-    }
-    let changes = Vec::from_iter(admitted.iter().map(|(place, cell)| trees.change_of(engine, place, cell, now_ms)));
-    let seq = engine.store_copies(admitted)?;
-    changes.into_iter().for_each(|change| trees.apply(change, seq));
-    stored(seq);
-    engine.wait_durable(seq).await
-}
-
 /// What `forget::admits_cell` is asked with: a tombstone is one also where it is what an expired value left, which the value completes.
 pub(crate) fn parts(cell: &Record<'_>) -> Digest {
     Digest { value: cell.version, is_gone: cell.body == Body::Tombstone, expiry: cell.expiry.version }
@@ -144,7 +123,7 @@ fn fits(cell: &Record<'_>, copy: &CellCopy) -> bool {
 }
 
 /// The token in an encoded place that was checked.
-pub(super) fn token_in(place: &[u8]) -> Token {
+pub(crate) fn token_in(place: &[u8]) -> Token {
     repair::token_in(place).expect("a place has one")
 }
 

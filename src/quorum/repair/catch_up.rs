@@ -72,9 +72,9 @@ async fn fill_backlogs(cluster: Rc<Cluster>) {
                 cluster.io.yield_now().await;
             }
             let Some(newest) = cluster.engine.newest_version(namespace, vnode) else { continue };
-            let roster = cluster.roster(namespace, cluster.first_token(vnode));
+            let roster = cluster.ring.roster(namespace, cluster.first_token(vnode));
             // An owner that stays compares when the move is over. One that goes has to do it before.
-            let pending = topology.replicas(vnode, cluster.rf(namespace)).pending;
+            let pending = topology.replicas(vnode, cluster.ring.rf(namespace)).pending;
             let stays = pending.zip(topology.index_of(cluster.me)).is_some_and(|(pending, me)| pending.contains(&me));
             let has_moved = !stays && moved_from.is_some_and(|epoch| topology.epoch_of(vnode) >= epoch);
             if roster.owners().contains(&cluster.me) && (has_moved || roster.nodes().iter().any(|node| nodes.contains(node))) {
@@ -117,7 +117,7 @@ async fn work_off(cluster: Rc<Cluster>, node: u64, peer: Rc<Peer>) {
 /// False: it has to be repeated.
 async fn compare(cluster: &Rc<Cluster>, pair: Pair) -> bool {
     let _place = cluster.repair.catch_up.places.take(1).await;
-    let roster = cluster.roster(pair.namespace, cluster.first_token(pair.vnode));
+    let roster = cluster.ring.roster(pair.namespace, cluster.first_token(pair.vnode));
     if ![cluster.me, pair.peer].iter().all(|node| roster.owners().contains(node)) {
         return true;
     }

@@ -13,8 +13,8 @@
 use crate::cluster::Cluster;
 use crate::repair::antientropy::{Pair, list, page_for};
 use crate::repair::forgetting::{Ours, add_one};
-use crate::repair::intake::Intake;
 use crate::repair::{CREDIT_EVERY, Comparison, credit};
+use crate::store::intake::Intake;
 use ringkv_base::limits::{REPAIR_ANSWER_MS_MAX, REPAIR_PAGE_BYTES};
 use ringkv_base::record::NamespaceId;
 use ringkv_cluster::coordinator;
@@ -39,16 +39,6 @@ use std::time::Duration;
 const BURST_BYTES: usize = 256 * 1024;
 
 impl Cluster {
-    /// All replicas of a vnode, pending owners included, by rising id.
-    pub(crate) fn party(&self, namespace: NamespaceId, vnode: u32) -> Vec<u64> {
-        let topology = self.topology();
-        let everybody = topology.replicas(vnode, self.rf(namespace));
-        let mut nodes: Vec<u64> = everybody.everybody().map(|index| topology.nodes()[usize::from(index)].spec.id).collect();
-        nodes.sort_unstable();
-        nodes.dedup();
-        nodes
-    }
-
     /// A vnode that this node has a copy of.
     pub(crate) fn ours(&self, namespace: NamespaceId, vnode: u32, nodes: &[u64]) -> Ours {
         Ours { namespace, vnode, epoch: self.topology().epoch_of(vnode), leads: leads(namespace, vnode, nodes, self.me) }
@@ -73,9 +63,9 @@ async fn lead(cluster: &Rc<Cluster>) {
         if cluster.io.is_shutting_down() || cluster.is_closing() {
             return;
         }
-        cluster.awaited_vnodes().into_iter().for_each(|pair| sit_apart(cluster, pair, true));
+        cluster.sinks.awaited_vnodes().into_iter().for_each(|pair| sit_apart(cluster, pair, true));
         let Some(pair) = forget.next(cluster.io.now()) else { continue };
-        if cluster.has_sinks(pair) {
+        if cluster.sinks.has_sinks(pair) {
             forget.ended(cluster.io.now(), pair, None);
             sit_apart(cluster, pair, false);
         } else {
@@ -86,11 +76,11 @@ async fn lead(cluster: &Rc<Cluster>) {
 }
 
 fn sit_apart(cluster: &Rc<Cluster>, pair: Pair, is_awaited: bool) {
-    if cluster.take_sitting(pair, is_awaited) {
+    if cluster.sinks.take_sitting(pair, is_awaited) {
         let (io, cluster) = (cluster.io.clone(), cluster.clone());
         drop(io.spawn(Class::Background, async move {
             let is_done = sit(&cluster, pair).await;
-            cluster.end_sitting(pair, is_done.is_some());
+            cluster.sinks.end_sitting(pair, is_done.is_some());
             if is_done.is_some() {
                 cluster.forget.ended(cluster.io.now(), pair, is_done);
             }
@@ -111,7 +101,7 @@ async fn sit(cluster: &Rc<Cluster>, pair: Pair) -> Option<bool> {
 /// Compares a vnode with every other replica, to the end: a node that was away lacks what it missed, and from the fence on only the session
 /// could bring it. False: with one it was cut off.
 async fn is_compared(cluster: &Rc<Cluster>, (namespace, vnode): Pair) -> bool {
-    for peer in cluster.party(namespace, vnode).into_iter().filter(|peer| *peer != cluster.me) {
+    for peer in cluster.ring.party(namespace, vnode).into_iter().filter(|peer| *peer != cluster.me) {
         let Some(comparison) = Comparison::new(cluster, Compared { namespace, vnode, peer }) else { return false };
         if comparison.run(None).await.is_err() {
             return false;
@@ -123,7 +113,7 @@ async fn is_compared(cluster: &Rc<Cluster>, (namespace, vnode): Pair) -> bool {
 /// There are links to all other replicas, as there are after a comparison. A fence that a wrong clock sets would refuse writes until that
 /// time has come, and a link that is up tells that the clocks agree.
 fn is_linked(cluster: &Cluster, (namespace, vnode): Pair) -> bool {
-    cluster.party(namespace, vnode).iter().all(|node| *node == cluster.me || cluster.links.is_up(*node))
+    cluster.ring.party(namespace, vnode).iter().all(|node| *node == cluster.me || cluster.links.is_up(*node))
 }
 
 fn is_floor(effect: &LeaderEffect) -> bool {
@@ -140,10 +130,11 @@ impl<'a> Sitting<'a> {
     /// None: not now.
     fn begin(cluster: &'a Rc<Cluster>, (namespace, vnode): Pair) -> Option<Sitting<'a>> {
         let (forget, now_ms) = (&cluster.forget, cluster.now_ms());
-        let replicas = cluster.party(namespace, vnode);
+        let replicas = cluster.ring.party(namespace, vnode);
         let (marks, _) = forget.marks(&cluster.engine, (namespace, vnode));
-        let up_to = cluster.next_fence((namespace, vnode), up_to(now_ms, forget.times.lag_ms), marks)?;
-        if !cluster.may_stamp() || up_to <= marks.floor || up_to < marks.fence || !replicas.iter().all(|node| cluster.is_alive(*node)) {
+        let up_to = cluster.sinks.next_fence((namespace, vnode), up_to(now_ms, forget.times.lag_ms), marks)?;
+        if !cluster.clock.may_stamp() || up_to <= marks.floor || up_to < marks.fence || !replicas.iter().all(|node| cluster.is_alive(*node))
+        {
             return None;
         }
         let number = cluster.engine.with_clock(|clock| clock.stamp(now_ms));
@@ -166,15 +157,15 @@ impl<'a> Sitting<'a> {
         let (mut credited, mut allowance, mut has_dwelt) = (io.now(), BURST_BYTES, false);
         let (pair, fence) = ((self.plan.scope.namespace, self.plan.scope.vnode), self.plan.session.up_to);
         let compares_early = Planted::ComparesBeforeDrained.is_in(cluster.sinks.planted);
-        cluster.say_fence(pair, fence, false);
+        cluster.sinks.say_fence(pair, fence, false);
         loop {
             if leader.is_paused() {
-                cluster.say_fence(pair, fence, true);
-                if !compares_early && !cluster.await_drained_regions(pair, fence).await {
+                cluster.sinks.say_fence(pair, fence, true);
+                if !compares_early && !cluster.sinks.await_drained_regions(pair, fence).await {
                     return false;
                 }
                 leader.compare(io.now(), depth, &mut out);
-            } else if leader.is_fencing() && cluster.is_outdone(pair, fence) {
+            } else if leader.is_fencing() && cluster.sinks.is_outdone(pair, fence) {
                 return false;
             }
             leader.on_epoch(cluster.topology().epoch_of(self.plan.scope.vnode), &mut out);
@@ -205,7 +196,8 @@ impl<'a> Sitting<'a> {
                 continue;
             }
             if is_floor(&out[0]) && !std::mem::replace(&mut has_dwelt, true) {
-                if compares_early && !cluster.await_drained_regions(pair, fence).await || !cluster.await_taps(pair, fence).await {
+                if compares_early && !cluster.sinks.await_drained_regions(pair, fence).await || !cluster.sinks.await_taps(pair, fence).await
+                {
                     return false;
                 }
                 io.sleep(cluster.forget.times.dwell).await;
@@ -233,14 +225,14 @@ impl<'a> Sitting<'a> {
     }
 
     fn at(&self, node: u64) -> Option<At> {
-        let core = self.cluster.core_of_vnode(node, self.plan.scope.vnode)?;
+        let core = self.cluster.ring.core_of_vnode(node, self.plan.scope.vnode)?;
         Some(At { node, core })
     }
 
     async fn send(&self, leader: &mut Leader, to: u64, message: Message, out: &mut Vec<LeaderEffect>) -> Option<()> {
         let cluster = self.cluster;
         let answer = if to == self.plan.me {
-            cluster.unless_undrained(cluster.take_part(&message).await?).await
+            unless_undrained(cluster, take_part(cluster, &message).await?).await
         } else {
             let deadline = cluster.io.now().plus(Duration::from_millis(REPAIR_ANSWER_MS_MAX));
             match cluster.requests.ask_repair(cluster, self.at(to)?, &RepairMessage::Forget(message), deadline).await {
@@ -277,7 +269,7 @@ impl<'a> Sitting<'a> {
             }
             Effect::Copy { store, read } => {
                 let (refused, looked_at, cells) =
-                    comparison.copy(&mut Intake::new(cluster, comparison.scope, session), &store, &read).await?;
+                    comparison.copy(&mut Intake::new(&cluster.store, &cluster.repair, comparison.scope, session), &store, &read).await?;
                 trees.with(namespace, vnode, |tree| {
                     leader.on_exchange(cluster.io.now(), with, depth, out, |exchange, out| {
                         exchange.on_copied(cluster.io.now(), tree, refused, looked_at, cells, out);
@@ -289,66 +281,64 @@ impl<'a> Sitting<'a> {
     }
 }
 
-impl Cluster {
-    /// What this core says to a leader, which may be itself, when that is durable. None: the disk does not take it.
-    async fn take_part(&self, message: &Message) -> Option<Message> {
-        let (forget, pair, now_ms) = (&self.forget, (message.scope.namespace, message.scope.vnode), self.now_ms());
-        if let Some(why) = self.refusal_of_ties(pair, message) {
-            return Some(Message { body: Says::Refused(why), ..message.clone() });
-        }
-        let asked = forget.with_follower(&self.engine, pair, |follower| follower.on_message(now_ms, message));
-        let no_copy = || FollowerEffect::Answer(Message { body: Says::Refused(Refusal::Epoch { ours: 0 }), ..message.clone() });
-        let effect = match asked.unwrap_or_else(|| Some(no_copy()))? {
-            FollowerEffect::PersistFence(fence) => {
-                forget.highest.set(forget.highest.get().max(fence));
-                self.engine.set_fence(pair.0, pair.1, fence).await.ok()?;
-                forget.with_follower(&self.engine, pair, |follower| follower.on_fence_durable(fence)).flatten()
-            }
-            FollowerEffect::PersistFloor(floor) => {
-                forget.highest.set(forget.highest.get().max(floor));
-                self.engine.set_floor(pair.0, pair.1, floor).await.ok()?;
-                add_one(&forget.floors);
-                forget.with_follower(&self.engine, pair, |follower| follower.on_floor_durable(floor)).flatten()
-            }
-            answer => Some(answer),
-        };
-        match effect? {
-            FollowerEffect::Answer(answer) => Some(answer),
-            FollowerEffect::PersistFence(_) | FollowerEffect::PersistFloor(_) => None,
-        }
+/// What this core says to a leader, which may be itself, when that is durable. None: the disk does not take it.
+async fn take_part(cluster: &Cluster, message: &Message) -> Option<Message> {
+    let (forget, pair, now_ms) = (&cluster.forget, (message.scope.namespace, message.scope.vnode), cluster.now_ms());
+    if let Some(why) = cluster.sinks.refusal_of_ties(pair, message) {
+        return Some(Message { body: Says::Refused(why), ..message.clone() });
     }
+    let asked = forget.with_follower(&cluster.engine, pair, |follower| follower.on_message(now_ms, message));
+    let no_copy = || FollowerEffect::Answer(Message { body: Says::Refused(Refusal::Epoch { ours: 0 }), ..message.clone() });
+    let effect = match asked.unwrap_or_else(|| Some(no_copy()))? {
+        FollowerEffect::PersistFence(fence) => {
+            forget.highest.set(forget.highest.get().max(fence));
+            cluster.engine.set_fence(pair.0, pair.1, fence).await.ok()?;
+            forget.with_follower(&cluster.engine, pair, |follower| follower.on_fence_durable(fence)).flatten()
+        }
+        FollowerEffect::PersistFloor(floor) => {
+            forget.highest.set(forget.highest.get().max(floor));
+            cluster.engine.set_floor(pair.0, pair.1, floor).await.ok()?;
+            add_one(&forget.floors);
+            forget.with_follower(&cluster.engine, pair, |follower| follower.on_floor_durable(floor)).flatten()
+        }
+        answer => Some(answer),
+    };
+    match effect? {
+        FollowerEffect::Answer(answer) => Some(answer),
+        FollowerEffect::PersistFence(_) | FollowerEffect::PersistFloor(_) => None,
+    }
+}
 
-    /// A replica counts as fenced only when its sinks have all that it had then (S8). Until then the leader gets no answer.
-    async fn unless_undrained(&self, answer: Message) -> Option<Message> {
-        (answer.body != Says::Fenced || self.is_drained((answer.scope.namespace, answer.scope.vnode), answer.session).await)
-            .then_some(answer)
-    }
+/// A replica counts as fenced only when its sinks have all that it had then (S8). Until then the leader gets no answer.
+async fn unless_undrained(cluster: &Cluster, answer: Message) -> Option<Message> {
+    (answer.body != Says::Fenced || cluster.sinks.is_drained((answer.scope.namespace, answer.scope.vnode), answer.session).await)
+        .then_some(answer)
+}
 
-    /// A leader of another node asks this core to take part.
-    pub(crate) fn handle_forget(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: Message) {
-        if head.epoch > self.epoch() {
-            self.fetch_topology(from);
-        }
-        if message.session.id.leader != from {
-            return self.say_part(&ticket, Message { body: Says::Refused(Refusal::NoSession), ..message });
-        }
-        if !self.admit.begin() {
-            return self.refuse_peer(&ticket, peer::Refusal::Overloaded);
-        }
-        let cluster = self.clone();
-        drop(self.io.spawn(Class::Background, async move {
-            let answer = async { cluster.unless_undrained(cluster.take_part(&message).await?).await };
-            match answer.await {
-                Some(answer) => cluster.say_part(&ticket, answer),
-                None => cluster.refuse_peer(&ticket, peer::Refusal::Overloaded),
-            }
-            cluster.admit.end();
-        }));
+/// A leader of another node asks this core to take part.
+pub(crate) fn handle_forget(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: Message) {
+    if head.epoch > cluster.epoch() {
+        cluster.fetch_topology(from);
     }
+    if message.session.id.leader != from {
+        return say_part(cluster, &ticket, Message { body: Says::Refused(Refusal::NoSession), ..message });
+    }
+    if !cluster.admit.begin() {
+        return cluster.refuse_peer(&ticket, peer::Refusal::Overloaded);
+    }
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Background, async move {
+        let answer = async { unless_undrained(&ours, take_part(&ours, &message).await?).await };
+        match answer.await {
+            Some(answer) => say_part(&ours, &ticket, answer),
+            None => ours.refuse_peer(&ticket, peer::Refusal::Overloaded),
+        }
+        ours.admit.end();
+    }));
+}
 
-    fn say_part(&self, ticket: &Ticket, answer: Message) {
-        let mut frame = Vec::new();
-        encode_repair(&mut frame, ticket.id, Head { epoch: self.epoch(), deadline_ms: 0 }, &RepairMessage::Forget(answer));
-        self.answer_frame(ticket, frame, true);
-    }
+fn say_part(cluster: &Cluster, ticket: &Ticket, answer: Message) {
+    let mut frame = Vec::new();
+    encode_repair(&mut frame, ticket.id, Head { epoch: cluster.epoch(), deadline_ms: 0 }, &RepairMessage::Forget(answer));
+    cluster.answer_frame(ticket, frame, true);
 }

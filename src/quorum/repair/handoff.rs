@@ -72,7 +72,7 @@ impl Handoff {
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(record.cell).flatten() {
             let Ok((_, message @ Message::Store { place, .. })) = decode(&frame) else { continue };
-            let Some(core) = cluster.core_at(node, token_of(place.key)) else { continue };
+            let Some(core) = cluster.ring.core_at(node, token_of(place.key)) else { continue };
             let Ok(link) = cluster.link(At { node, core }) else { continue };
             let head = cluster.head(cluster.io.now(), Some(cluster.io.now().plus(ANSWER_MAX)));
             cluster.say(&link, crate::serving::requests::hint_frame(number), head, &message);

@@ -7,6 +7,7 @@ use super::antientropy::token_in;
 use super::trees::add;
 use super::witness::{Page, Question};
 use crate::cluster::Cluster;
+use crate::repair::witness;
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::REPAIR_ANSWER_MS_MAX;
 use ringkv_base::record::{NamespaceId, Record, Token, Version, vnode_of};
@@ -116,14 +117,14 @@ type Basis = (u64, Version);
 impl Pass<'_> {
     fn basis(&self, namespace: NamespaceId, vnode: u32) -> Option<Basis> {
         let cluster = self.cluster;
-        let is_open = cluster.moves.is_open(vnode, cluster.rf(namespace)) && cluster.engine.losses() == self.losses;
+        let is_open = cluster.moves.is_open(vnode, cluster.ring.rf(namespace)) && cluster.engine.losses() == self.losses;
         is_open.then(|| (cluster.topology().epoch_of(vnode), cluster.engine.marks(namespace, vnode).floor))
     }
 
     async fn mend(&self, LostRange { mut tokens, newest }: LostRange) -> Result<(), Hitch> {
         let (cluster, namespace, vnode) = (self.cluster, tokens.namespace, vnode_of(tokens.first, self.cluster.node.vnodes));
         let is_known = cluster.namespaces().get(namespace).is_some();
-        if cluster.namespaces().is_removed(namespace) || is_known && !cluster.party(namespace, vnode).contains(&cluster.me) {
+        if cluster.namespaces().is_removed(namespace) || is_known && !cluster.ring.party(namespace, vnode).contains(&cluster.me) {
             return Ok(cluster.engine.end_loss(vec![tokens], self.losses).await?);
         }
         if !is_known {
@@ -135,8 +136,7 @@ impl Pass<'_> {
             let (last, is_mended) = job.mend_front(tokens).await?;
             if is_mended {
                 job.check()?;
-                cluster.repair.trees.mark_filled((namespace, vnode), (tokens.first, last), 0);
-                cluster.owe_vnode((namespace, vnode));
+                cluster.store.end_range((namespace, vnode), (tokens.first, last), 0);
                 cluster.engine.end_loss(vec![TokenRange { last, ..tokens }], self.losses).await?;
                 cluster.repair.forgive();
             } else {
@@ -175,11 +175,11 @@ impl Job<'_> {
     /// Works on the first tokens, as far as the same witnesses are sound. Returns the last of them, and whether they are whole now.
     async fn mend_front(&self, tokens: TokenRange) -> Result<(Token, bool), Hitch> {
         let cluster = self.pass.cluster;
-        let owners = cluster.roster(self.namespace, tokens.first).owners().to_vec();
+        let owners = cluster.ring.roster(self.namespace, tokens.first).owners().to_vec();
         let others = Vec::from_iter(owners.iter().copied().filter(|node| *node != cluster.me));
         let mut question = Question { tokens, epoch: self.basis.0, after: Vec::new(), places: Vec::new() };
         loop {
-            let ours = cluster.list_remains(&question).await?;
+            let ours = witness::list_remains(cluster, &question).await?;
             let answers = all(others.iter().map(|node| self.ask(*node, &question)).collect()).await;
             let pages = others.iter().zip(answers).filter_map(|(node, bytes)| Some((*node, Page::decode(&bytes?, &question).ok()?)));
             let (nodes, pages): (Vec<u64>, Vec<Page>) = pages.unzip();
@@ -227,9 +227,8 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Fence and floor do not apply: this replica had the cell, or would have got it before they rose.
     fn store(&self, place: &[u8], cell: Record<'_>) -> Result<(), Hitch> {
         self.check()?;
-        Ok(self.pass.cluster.engine.store_copies(&[(place, cell)]).map(drop)?)
+        Ok(self.pass.cluster.store.put_mended(place, cell)?)
     }
 }

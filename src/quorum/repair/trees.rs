@@ -55,7 +55,7 @@ impl CatchUp {
 
 /// One core's.
 pub struct Repair {
-    pub trees: Trees,
+    pub trees: Rc<Trees>,
     pub(crate) plan: RefCell<RepairPlan>,
     pub(crate) catch_up: CatchUp,
     pub(crate) pages: PagePace,
@@ -76,7 +76,7 @@ impl Repair {
     /// `trees_seed`: the cluster's; `seed`: this core's; `bytes_max`: of trees, and as much of copies that are being stored.
     pub fn new(trees_seed: u64, vnodes: u32, seed: u64, bytes_max: usize) -> Repair {
         Repair {
-            trees: Trees::new(trees_seed, vnodes, bytes_max),
+            trees: Rc::new(Trees::new(trees_seed, vnodes, bytes_max)),
             plan: RefCell::new(RepairPlan::new(seed)),
             catch_up: CatchUp::default(),
             pages: PagePace::default(),

@@ -2,7 +2,7 @@
 //! lost the range itself.
 
 use crate::cluster::Cluster;
-use crate::serving::replicate::refusal_of;
+use crate::store::refusal_of;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{REPAIR_PAGE_BYTES, VALUE_BYTES_MAX};
 use ringkv_base::record::{Token, Version, vnode_of};
@@ -90,61 +90,59 @@ impl Page {
     }
 }
 
-impl Cluster {
-    pub(super) async fn list_remains(&self, Question { tokens, after, .. }: &Question) -> Result<Page, EngineError> {
-        // These and the list show one instant.
-        let floor = self.engine.marks(tokens.namespace, vnode_of(tokens.first, self.node.vnodes)).floor;
-        let (is_sound, last) = match self.engine.first_lost_in(*tokens).map(|lost| lost.tokens) {
-            None => (true, tokens.last),
-            Some(lost) if lost.first > tokens.first => (true, lost.first - 1),
-            Some(lost) => (false, lost.last.min(tokens.last)),
-        };
-        let (max, after) = (ListMax { cause: Cause::Mend, ..ListMax::of(REPAIR_PAGE_BYTES) }, Some(&after[..]).filter(|it| !it.is_empty()));
-        let list = self.engine.list_cells(*tokens, after, max, self.io.wall_ms()).await?;
-        let mut cells = BTreeMap::new();
-        list.cells.into_iter().for_each(|listed| put_cell(cells.entry(listed.place).or_default(), &listed.cell));
-        Ok(Page { witness: Witness { floor, is_sound }, last, stopped_at: list.stopped_at, cells })
-    }
+pub(super) async fn list_remains(cluster: &Cluster, Question { tokens, after, .. }: &Question) -> Result<Page, EngineError> {
+    // These and the list show one instant.
+    let floor = cluster.engine.marks(tokens.namespace, vnode_of(tokens.first, cluster.node.vnodes)).floor;
+    let (is_sound, last) = match cluster.engine.first_lost_in(*tokens).map(|lost| lost.tokens) {
+        None => (true, tokens.last),
+        Some(lost) if lost.first > tokens.first => (true, lost.first - 1),
+        Some(lost) => (false, lost.last.min(tokens.last)),
+    };
+    let (max, after) = (ListMax { cause: Cause::Mend, ..ListMax::of(REPAIR_PAGE_BYTES) }, Some(&after[..]).filter(|it| !it.is_empty()));
+    let list = cluster.engine.list_cells(*tokens, after, max, cluster.io.wall_ms()).await?;
+    let mut cells = BTreeMap::new();
+    list.cells.into_iter().for_each(|listed| put_cell(cells.entry(listed.place).or_default(), &listed.cell));
+    Ok(Page { witness: Witness { floor, is_sound }, last, stopped_at: list.stopped_at, cells })
+}
 
-    async fn testify(&self, question: &Question) -> Result<Vec<u8>, EngineError> {
-        if question.places.is_empty() {
-            return Ok(self.list_remains(question).await?.encode());
-        }
-        let mut out = Vec::new();
-        for place in &question.places {
-            let large = self.engine.large_at(place).await.unwrap_or(Some(VALUE_BYTES_MAX));
-            let _permit = self.admit.read(large.unwrap_or(REPAIR_PAGE_BYTES)).await;
-            let cell = self.engine.read_remains(place).await?.unwrap_or_default();
-            if !out.is_empty() && out.len() + cell.len() > REPAIR_PAGE_BYTES {
-                break;
-            }
-            put_bytes(&mut out, &cell);
-        }
-        Ok(out)
+async fn testify(cluster: &Cluster, question: &Question) -> Result<Vec<u8>, EngineError> {
+    if question.places.is_empty() {
+        return Ok(list_remains(cluster, question).await?.encode());
     }
+    let mut out = Vec::new();
+    for place in &question.places {
+        let large = cluster.engine.large_at(place).await.unwrap_or(Some(VALUE_BYTES_MAX));
+        let _permit = cluster.admit.read(large.unwrap_or(REPAIR_PAGE_BYTES)).await;
+        let cell = cluster.engine.read_remains(place).await?.unwrap_or_default();
+        if !out.is_empty() && out.len() + cell.len() > REPAIR_PAGE_BYTES {
+            break;
+        }
+        put_bytes(&mut out, &cell);
+    }
+    Ok(out)
+}
 
-    /// Answers `Errand::Mend`.
-    pub fn give_remains(self: &Rc<Cluster>, ticket: Ticket, head: Head, question: &[u8]) {
-        let is_ours = |cluster: &Cluster, Question { tokens, epoch, .. }: &Question| {
-            let vnode = vnode_of(tokens.first, cluster.node.vnodes);
-            let is_here = vnode_of(tokens.last, cluster.node.vnodes) == vnode && cluster.owner(tokens.first) == cluster.core();
-            let is_known = cluster.namespaces().get(tokens.namespace).is_some() && cluster.topology().epoch_of(vnode) == *epoch;
-            is_here && is_known && cluster.has_copy(tokens.namespace, vnode)
-        };
-        let Some(question) = Question::decode(question).ok().filter(|question| is_ours(self, question)) else {
-            return self.refuse_peer(&ticket, Refusal::NotReplica);
-        };
-        if !self.admit.begin() {
-            return self.refuse_peer(&ticket, Refusal::Overloaded);
-        }
-        let (cluster, deadline) = (self.clone(), self.deadline(head.deadline_ms));
-        drop(self.io.spawn(Class::Replication, async move {
-            match cluster.testify(&question).await {
-                Ok(_) if !is_ours(&cluster, &question) => cluster.refuse_peer(&ticket, Refusal::NotReplica),
-                Ok(bytes) => cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Errand { bytes: &bytes }),
-                Err(error) => cluster.refuse_peer(&ticket, refusal_of(&error)),
-            }
-            cluster.admit.end();
-        }));
+/// Answers `Errand::Mend`.
+pub fn give_remains(cluster: &Rc<Cluster>, ticket: Ticket, head: Head, question: &[u8]) {
+    let is_ours = |ours: &Cluster, Question { tokens, epoch, .. }: &Question| {
+        let vnode = vnode_of(tokens.first, ours.node.vnodes);
+        let is_here = vnode_of(tokens.last, ours.node.vnodes) == vnode && ours.owner(tokens.first) == ours.core();
+        let is_known = ours.namespaces().get(tokens.namespace).is_some() && ours.topology().epoch_of(vnode) == *epoch;
+        is_here && is_known && ours.ring.has_copy(tokens.namespace, vnode)
+    };
+    let Some(question) = Question::decode(question).ok().filter(|question| is_ours(cluster, question)) else {
+        return cluster.refuse_peer(&ticket, Refusal::NotReplica);
+    };
+    if !cluster.admit.begin() {
+        return cluster.refuse_peer(&ticket, Refusal::Overloaded);
     }
+    let (ours, deadline) = (cluster.clone(), cluster.deadline(head.deadline_ms));
+    drop(cluster.io.spawn(Class::Replication, async move {
+        match testify(&ours, &question).await {
+            Ok(_) if !is_ours(&ours, &question) => ours.refuse_peer(&ticket, Refusal::NotReplica),
+            Ok(bytes) => ours.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Errand { bytes: &bytes }),
+            Err(error) => ours.refuse_peer(&ticket, refusal_of(&error)),
+        }
+        ours.admit.end();
+    }));
 }

@@ -9,11 +9,13 @@
 //! of one turn share one frame per link.
 
 use crate::cluster::Cluster;
-use crate::serving::replicate::{AsAsked, Incoming, key_at};
+use crate::regions::receive;
+use crate::serving::replicate::AsAsked;
 use crate::serving::requests::{
     ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, HINT_BIT, Machine, NOBODY,
     RUNNING_MAX, Requests, Running, Stored, Then, What, frame_id, request_of_frame,
 };
+use crate::store::{Incoming, key_at};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CORE_REQUESTS_MAX};
 use ringkv_base::record::{Body, Kind, Record};
 use ringkv_base::time::Mono;
@@ -21,7 +23,7 @@ use ringkv_cluster::coordinator::get::{Get, GetStart};
 use ringkv_cluster::coordinator::put::{Put, PutStart};
 use ringkv_cluster::coordinator::{Effect, From, Outcome, Turn};
 use ringkv_cluster::topology::Topology;
-use ringkv_io::within;
+use ringkv_io::{Class, within};
 use ringkv_peers::links::{At, Link};
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
@@ -43,7 +45,7 @@ impl Requests {
         if self.running.get() >= RUNNING_MAX {
             return refuse(cluster, then);
         }
-        let roster = cluster.roster(what.namespace, what.token);
+        let roster = cluster.ring.roster(what.namespace, what.token);
         let start = GetStart { roster, levels: what.levels.local(), deadline: what.deadline, planted: cluster.planted };
         let mut out = self.spare.take();
         let bytes = what.key.to_vec();
@@ -56,7 +58,7 @@ impl Requests {
             return refuse(cluster, then);
         }
         let start = PutStart {
-            roster: cluster.roster(what.namespace, what.token),
+            roster: cluster.ring.roster(what.namespace, what.token),
             levels: what.levels.local(),
             version: put.version,
             writer: cluster.me as u16,
@@ -201,7 +203,7 @@ impl Requests {
                     format!("versions of this node and of node {node} are {ahead_ms} ms apart: the clock of one of them is wrong, or was")
                 });
             }
-            Effect::RaiseCeiling => cluster.raise_ceiling_for(id),
+            Effect::RaiseCeiling => raise_ceiling_for(cluster, id),
             Effect::Correct { node } => {
                 self.tell(cluster, running, node, NOBODY, &Message::Correct);
             }
@@ -211,7 +213,7 @@ impl Requests {
 
     /// Sends a message of a request. Returns false if the node is unreachable.
     fn tell(&self, cluster: &Rc<Cluster>, running: &Running, to: u64, frame: u64, message: &Message<'_>) -> bool {
-        let Some(core) = cluster.core_at(to, running.token) else { return false };
+        let Some(core) = cluster.ring.core_at(to, running.token) else { return false };
         let Ok(link) = cluster.link(At { node: to, core }) else { return false };
         let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
         cluster.say(&link, frame, head, message);
@@ -221,7 +223,7 @@ impl Requests {
 
     fn ask_clock(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, to: u64, out: &mut Vec<Effect>) {
         let asker = Asker { id, attempt: running.attempt(), since: cluster.io.now() };
-        let link = cluster.core_at(to, running.token).and_then(|core| cluster.link(At { node: to, core }).ok());
+        let link = cluster.ring.core_at(to, running.token).and_then(|core| cluster.link(At { node: to, core }).ok());
         match link.map(|link| self.clocks.borrow_mut().ask(u64::from(link.index), asker)) {
             Some(Ok(())) => {
                 cluster.detector.borrow_mut().asked(asker.since, to);
@@ -273,14 +275,14 @@ impl Requests {
         let from = From { node: cluster.me, epoch: cluster.epoch(), attempt };
         let place = Place { namespace: running.namespace, key: &running.bytes[..running.key_len], kind: Kind::Head, element: b"" };
         let key = key_at(&place, running.token);
-        if let Err(why) = cluster.may_read(head, key) {
+        if let Err(why) = cluster.store.may_read(head, key) {
             return cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &Message::Refused { why }));
         }
         let deadline = running.deadline;
         let durability = cluster.namespace_durability(running.namespace).unwrap_or_default();
         let now_ms = cluster.now_ms();
         let (machine, then, gathered) = (&mut running.machine, &running.then, &mut running.gathered);
-        let peeked = cluster.peek(key, full, |cell, settled| {
+        let peeked = cluster.store.peek(key, full, |cell, settled| {
             if full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                 return false;
             }
@@ -290,7 +292,7 @@ impl Requests {
                 // `hear` decides what becomes of the get.
                 return false;
             }
-            let cell = ringkv_cluster::replica::Replica::shown(cell.copied(), now_ms, || cluster.absent(&place));
+            let cell = ringkv_cluster::replica::Replica::shown(cell.copied(), now_ms, || cluster.store.absent(&place));
             let receipt = ringkv_runtime::answers::shown_after(durability, settled);
             let message = ringkv_cluster::replica::Replica::read_answer(full, cell, now_ms);
             if !receipt.is_fulfilled(&cluster.engine) {
@@ -331,7 +333,7 @@ impl Requests {
                 drop(held);
                 match outcome {
                     Outcome::Done { version } if cluster.awaits_regions(running.levels.write) => {
-                        cluster.answer_after_regions(ticket, (running.namespace, running.token), version, running.deadline);
+                        receive::answer_after_regions(cluster, ticket, (running.namespace, running.token), version, running.deadline);
                     }
                     _ => {
                         cluster.admit.end();
@@ -496,7 +498,7 @@ impl Requests {
             asked.done.raise();
         }
         let At { node, core } = link.at;
-        self.tell_gone(cluster, node, |running| running.concerns(node) && cluster.core_at(node, running.token) == Some(core));
+        self.tell_gone(cluster, node, |running| running.concerns(node) && cluster.ring.core_at(node, running.token) == Some(core));
     }
 
     /// Tells all requests that wait for a node that it will not answer.
@@ -548,6 +550,17 @@ impl Requests {
             }
         }
     }
+}
+
+/// The ceiling is to lie above what a put is stamped with.
+fn raise_ceiling_for(cluster: &Rc<Cluster>, put: RequestId) {
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Foreground, async move {
+        // If the disk fails, the put ends at its deadline.
+        if ours.clock.raise_ceiling().await.is_ok() {
+            ours.requests.with_put(&ours, put, |put, turn| put.on_ceiling(turn));
+        }
+    }));
 }
 
 /// Whether this core is itself the replica. Another core of this node is reached over a link, like any remote core.

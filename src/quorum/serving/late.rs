@@ -2,6 +2,7 @@
 //! neither, so the simulator has it done here, where a link's messages are taken in. A node never does.
 
 use crate::cluster::Cluster;
+use crate::serving::replicate;
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_io::Class;
@@ -49,7 +50,7 @@ pub(crate) fn is_held_up(cluster: &Rc<Cluster>, ticket: &Ticket, from: u64, head
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(&bytes) {
             let (head, message) = decode_any(&frame.expect("just encoded")).expect("just encoded");
-            cluster.handle_question(ticket.clone(), from, head, crate::serving::replicate::token_in(&message), message);
+            replicate::handle_question(&cluster, ticket.clone(), from, head, crate::serving::replicate::token_in(&message), message);
         }
     }));
     is_held_up

@@ -1,6 +1,5 @@
 //! Requests at a consistency level: the coordinator, the replica, and the links between them.
 
-pub(crate) mod ceiling;
 pub(crate) mod coordinate;
 pub(crate) mod late;
 pub(crate) mod listing;
@@ -8,5 +7,5 @@ pub(crate) mod peers;
 pub mod quorum;
 pub mod replicate;
 pub mod requests;
-pub(crate) mod scan;
+pub mod scan;
 pub(crate) mod shares;

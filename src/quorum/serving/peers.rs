@@ -91,15 +91,13 @@ impl Cluster {
     }
 }
 
-impl Cluster {
-    fn on_link_frame(self: &Rc<Cluster>, link: &Rc<Link>, frame: &Frame<'_>) -> Option<()> {
-        match decode_any(frame).ok()? {
-            (head, AnyMessage::Plain(message)) => self.requests.on_answer(self, link, frame.id, head, &message),
-            (head, AnyMessage::Move(message)) => self.requests.on_move_answer(self, link, frame.id, head, message),
-            (head, AnyMessage::Repair(message)) => self.requests.on_repair_answer(frame.id, head, message),
-        }
-        Some(())
+fn on_link_frame(cluster: &Rc<Cluster>, link: &Rc<Link>, frame: &Frame<'_>) -> Option<()> {
+    match decode_any(frame).ok()? {
+        (head, AnyMessage::Plain(message)) => cluster.requests.on_answer(cluster, link, frame.id, head, &message),
+        (head, AnyMessage::Move(message)) => cluster.requests.on_move_answer(cluster, link, frame.id, head, message),
+        (head, AnyMessage::Repair(message)) => cluster.requests.on_repair_answer(frame.id, head, message),
     }
+    Some(())
 }
 
 impl Dialler for Cluster {
@@ -112,18 +110,18 @@ impl Dialler for Cluster {
     }
 
     fn address(&self, node: u64) -> Option<SocketAddr> {
-        self.address_of(node)
+        self.ring.address_of(node)
     }
 
     fn wants(&self, at: At) -> bool {
-        !self.is_closing() && self.has_place(at)
+        !self.is_closing() && self.ring.has_place(at)
     }
 
     async fn greet(&self, at: At) -> Attempt {
         if let Some(peers) = self.peers.as_ref().filter(|_| at.node == self.me) {
             return (at.core < self.node.cores).then(|| Called { socket: peers.own_link(at.core), rest: Vec::new() }).ok_or(None);
         }
-        let address = self.address_of(at.node).ok_or_else(|| Some("its address is no IP address and port".to_owned()))?;
+        let address = self.ring.address_of(at.node).ok_or_else(|| Some("its address is no IP address and port".to_owned()))?;
         call(&self.io, &self.caller(), address, (at.node, at.core), None).await
     }
 
@@ -138,7 +136,7 @@ impl Dialler for Cluster {
     fn reader(self: &Rc<Cluster>, link: &Rc<Link>) -> impl FnMut(Chunk) -> Option<()> {
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         move |chunk| {
-            reader.feed(&chunk).try_for_each(|frame| self.on_link_frame(link, &frame.ok()?))?;
+            reader.feed(&chunk).try_for_each(|frame| on_link_frame(self, link, &frame.ok()?))?;
             reader.release();
             Some(())
         }
@@ -154,7 +152,7 @@ impl Dialler for Cluster {
             self.notice(link.at.node, "refused", || format!("no link to node {}: {why}", link.at.node));
         }
         self.detector.borrow_mut().reset(link.at.node);
-        if self.borrow_topology().is_founded() {
+        if self.ring.borrow_topology().is_founded() {
             self.repair.plan.borrow_mut().is_missed(link.at.node);
         }
         self.requests.on_broken_link(self, link);

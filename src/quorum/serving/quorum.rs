@@ -62,7 +62,7 @@ impl Cluster {
     pub fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
         let level = self.levels(request).read;
         let vnode = || vnode_of(token, self.node.vnodes);
-        level == Level::One && self.has_copy(request.namespace, vnode()) && !self.engine.has_lost_in(request.namespace, vnode())
+        level == Level::One && self.ring.has_copy(request.namespace, vnode()) && !self.engine.has_lost_in(request.namespace, vnode())
     }
 
     /// Begins a get. `room` is the space reserved for its answer on the client's connection.
@@ -75,7 +75,7 @@ impl Cluster {
         deadline: Mono,
     ) {
         let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
-        if let Some(then) = self.reply_then(ticket, told, OnBehalf { room, ..OnBehalf::default() }) {
+        if let Some(then) = reply_then(self, ticket, told, OnBehalf { room, ..OnBehalf::default() }) {
             self.requests.begin_get(self, &what, then);
         }
     }
@@ -138,40 +138,22 @@ impl Cluster {
     pub fn coordinate_write(self: &Rc<Cluster>, ticket: Ticket, request: &Request<'_>, token: Token, deadline: Mono) {
         let (key, write, stored) = match &request.command {
             Command::Put(put) => {
-                let ttl_ms = self.ttl_of(request.namespace, put.ttl_ms);
+                let ttl_ms = ttl_of(self, request.namespace, put.ttl_ms);
                 (put.key, put.write, Stored::Value { bytes: put.value, ttl_ms })
             }
             Command::Delete(delete) => (delete.key, delete.write, Stored::Tombstone),
             _ => unreachable!("only these are coordinated in one step"),
         };
-        if let (None, Some(why)) = (write.version, self.why_not_stamp()) {
+        if let (None, Some(why)) = (write.version, self.clock.why_not_stamp()) {
             return self.fail(&ticket, ErrorCode::Failed, &why);
         }
         let bytes = key.len() + if let Stored::Value { bytes, .. } = stored { bytes.len() } else { 0 };
         let held = OnBehalf { _request: self.keep(&ticket, bytes), ..OnBehalf::default() };
         let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
         let put = BeginPut { stored, version: write.version, stamp_only: false };
-        if let Some(then) = self.reply_then(ticket, Detail::Written { announce: write.announce }, held) {
+        if let Some(then) = reply_then(self, ticket, Detail::Written { announce: write.announce }, held) {
             self.requests.begin_put(self, &what, &put, then);
         }
-    }
-
-    /// The time to live of a put in ms, with the namespace's default filled in. 0 means that it never expires.
-    fn ttl_of(&self, namespace: NamespaceId, ttl_ms: u64) -> u64 {
-        match ttl_ms {
-            0 => self.namespace(namespace).map_or(0, |row| row.default_ttl_ms),
-            TTL_NEVER => 0,
-            ttl_ms => ttl_ms,
-        }
-    }
-
-    /// Admits a client's request. If the core is overloaded, fails the request and returns `None`.
-    fn reply_then(&self, ticket: Ticket, told: Detail, held: OnBehalf) -> Option<Then> {
-        if !self.admit.begin() {
-            self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
-            return None;
-        }
-        Some(Then::Reply { ticket, told, held })
     }
 
     /// Delays a write until compaction has caught up and it is safe to issue a version.
@@ -185,7 +167,7 @@ impl Cluster {
         drop(self.io.spawn(Class::Foreground, async move {
             let _kept = kept;
             let _ = within(&cluster.io, deadline, turn.come()).await;
-            let safe = cluster.stamps_are_safe().await;
+            let safe = cluster.clock.stamps_are_safe().await;
             cluster.admit.end();
             match safe {
                 _ if cluster.io.now() >= deadline => cluster.fail(&ticket, ErrorCode::DeadlinePassed, TOO_LATE),
@@ -201,31 +183,15 @@ impl Cluster {
 
     /// Reads each key from its own replicas. The results are in the order of the keys.
     pub async fn quorum_cells(self: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
-        let mut cells = self.cells_at_once(namespace, keys, levels, deadline).await;
+        let mut cells = cells_at_once(self, namespace, keys, levels, deadline).await;
         // A replica refuses reads whose values together overflow its queue. So a key that failed among others is read alone.
         for (key, cell) in
             keys.iter().zip(&mut cells).filter(|(_, cell)| keys.len() > 1 && matches!(cell, Err(Outcome::Unavailable { .. })))
         {
-            *cell = self.cells_at_once(namespace, &[key], levels, deadline).await.remove(0);
+            *cell = cells_at_once(self, namespace, &[key], levels, deadline).await.remove(0);
             if cell.is_err() {
                 break;
             }
-        }
-        cells
-    }
-
-    async fn cells_at_once(self: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
-        let waiting: Vec<Rc<Waiting>> = keys.iter().map(|_| Rc::default()).collect();
-        for (key, waiting) in keys.iter().zip(&waiting) {
-            let what = Begin { namespace, token: token_of(key), key, levels, deadline };
-            self.requests.begin_get(self, &what, Then::Wake(waiting.clone()));
-        }
-        let mut cells = Vec::with_capacity(keys.len());
-        for waiting in waiting {
-            cells.push(match waiting.outcome().await {
-                Outcome::Read => Ok(waiting.take_cell()),
-                other => Err(other),
-            });
         }
         cells
     }
@@ -243,8 +209,8 @@ impl Cluster {
 
     /// Finds one version above the clocks of these keys' replicas, for puts that share a version (P1, first round).
     pub async fn quorum_stamp(self: &Rc<Cluster>, request: &Request<'_>, keys: &[&[u8]], deadline: Mono) -> Result<Version, Trouble> {
-        self.stamps_are_safe().await?;
-        if let Some(why) = self.why_not_stamp() {
+        self.clock.stamps_are_safe().await?;
+        if let Some(why) = self.clock.why_not_stamp() {
             return Err(Trouble::Clock(why));
         }
         let levels = self.levels(request);
@@ -284,7 +250,7 @@ impl Cluster {
         let largest = items.iter().map(|item| item.key.len() + item.value.len()).max().unwrap_or(0);
         let begin = |item: &&PutItem<'_>, waiting| {
             let what = Begin { namespace: request.namespace, token: token_of(item.key), key: item.key, levels, deadline };
-            let stored = Stored::Value { bytes: item.value, ttl_ms: self.ttl_of(request.namespace, item.ttl_ms) };
+            let stored = Stored::Value { bytes: item.value, ttl_ms: ttl_of(self, request.namespace, item.ttl_ms) };
             let put = BeginPut { stored, version: Some(version), stamp_only: false };
             self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
         };
@@ -334,14 +300,48 @@ impl Cluster {
         let (Command::Expire { write, .. } | Command::Persist { write, .. }) = &request.command else {
             unreachable!("only these change a deadline")
         };
-        if let (None, Some(why)) = (write.version, self.why_not_stamp()) {
+        if let (None, Some(why)) = (write.version, self.clock.why_not_stamp()) {
             return self.fail(ticket, ErrorCode::Failed, &why);
         }
         let levels = self.levels(request);
         let what = Begin { namespace: request.namespace, token: token_of(key), key, levels, deadline };
         let put = BeginPut { stored: Stored::Deadline { ttl_ms, of: cell.version, bytes }, version: write.version, stamp_only: false };
-        if let Some(then) = self.reply_then(ticket.clone(), Detail::Written { announce: write.announce }, OnBehalf::default()) {
+        if let Some(then) = reply_then(self, ticket.clone(), Detail::Written { announce: write.announce }, OnBehalf::default()) {
             self.requests.begin_put(self, &what, &put, then);
         }
     }
+}
+
+/// The time to live of a put in ms, with the namespace's default filled in. 0 means that it never expires.
+fn ttl_of(cluster: &Cluster, namespace: NamespaceId, ttl_ms: u64) -> u64 {
+    match ttl_ms {
+        0 => cluster.namespace(namespace).map_or(0, |row| row.default_ttl_ms),
+        TTL_NEVER => 0,
+        ttl_ms => ttl_ms,
+    }
+}
+
+/// Admits a client's request. If the core is overloaded, fails the request and returns `None`.
+fn reply_then(cluster: &Cluster, ticket: Ticket, told: Detail, held: OnBehalf) -> Option<Then> {
+    if !cluster.admit.begin() {
+        cluster.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        return None;
+    }
+    Some(Then::Reply { ticket, told, held })
+}
+
+async fn cells_at_once(cluster: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
+    let waiting: Vec<Rc<Waiting>> = keys.iter().map(|_| Rc::default()).collect();
+    for (key, waiting) in keys.iter().zip(&waiting) {
+        let what = Begin { namespace, token: token_of(key), key, levels, deadline };
+        cluster.requests.begin_get(cluster, &what, Then::Wake(waiting.clone()));
+    }
+    let mut cells = Vec::with_capacity(keys.len());
+    for waiting in waiting {
+        cells.push(match waiting.outcome().await {
+            Outcome::Read => Ok(waiting.take_cell()),
+            other => Err(other),
+        });
+    }
+    cells
 }

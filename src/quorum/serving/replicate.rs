@@ -4,9 +4,13 @@
 //! the data that it reports is durable. A read that memory cannot answer runs as a task.
 
 use crate::cluster::Cluster;
+use crate::metadata::decisions;
 use crate::metadata::visit::ANY_NODE;
-use crate::repair::forgetting::Verdict;
+use crate::moves;
+use crate::repair;
+use crate::repair::forget;
 use crate::serving::late;
+use crate::store::{Incoming, PACE_MAX, held_of, key_at, refusal_of};
 use arrayvec::ArrayVec;
 use ringkv_base::drill;
 use ringkv_base::limits::{
@@ -15,11 +19,11 @@ use ringkv_base::limits::{
 };
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version, token_of};
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_cluster::coordinator::{Outcome, Planted};
+use ringkv_cluster::coordinator::Outcome;
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
-use ringkv_cluster::replica::{Act, Fence, Held, Replica, Side};
+use ringkv_cluster::replica::{Held, Replica};
 use ringkv_cluster::topology::codec as topology_codec;
-use ringkv_engine::{Cause, EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
+use ringkv_engine::{Cause, PREFETCH_MAX, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
 use ringkv_peers::dial::LinkWish;
@@ -32,9 +36,9 @@ use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::PeerConnection;
 use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
-use ringkv_wire::command::{Durability, ErrorCode, ErrorReply, Reply};
+use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
-use ringkv_wire::peer::{AnyMessage, Head, Holds, Message, OwnedCell, Place, Refusal, Road, decode, decode_any, encode};
+use ringkv_wire::peer::{AnyMessage, Head, Message, OwnedCell, Place, Refusal, decode, decode_any, encode};
 use ringkv_wire::peer_hello;
 use ringkv_wire::peer_hello::{PeerHello, PeerWelcome, negotiate, transcript};
 use ringkv_wire::peer_repair::{ForgetBody, RepairMessage};
@@ -57,17 +61,6 @@ impl AsAsked {
     }
 }
 
-/// A record that a replica is asked to store.
-#[derive(Clone, Copy)]
-pub(crate) struct Incoming<'a> {
-    pub head: Head,
-    pub place: &'a Place<'a>,
-    /// The token of the place's key.
-    pub token: Token,
-    pub road: Road,
-    pub cell: &'a Record<'a>,
-}
-
 /// Why a version from a client is refused.
 pub const BAD_VERSION: &str = "this version was not issued by this cluster";
 
@@ -75,13 +68,6 @@ pub const BAD_VERSION: &str = "this version was not issued by this cluster";
 fn cell_bytes(cell: &Record<'_>) -> usize {
     if let Body::Bytes(value) = cell.body { value.len() } else { 0 }
 }
-
-fn held_of(cell: &Record<'_>, seq: Seq) -> Held {
-    Held { version: cell.version, expiry: cell.expiry.version, is_gone: cell.body == Body::Tombstone, seq }
-}
-
-/// Reading from a link pauses at most this long when compaction is behind. Writes that cannot be stored then are refused.
-pub(crate) const PACE_MAX: Duration = Duration::from_millis(50);
 
 /// The response to the hello, which is a link's first frame.
 pub enum FirstFrame {
@@ -96,85 +82,6 @@ pub enum FirstFrame {
 }
 
 impl Cluster {
-    /// Checks the hello of an incoming link.
-    pub fn greet_peer(&self, frame: &Frame<'_>) -> FirstFrame {
-        let refuse = |message: &str| {
-            let mut bytes = Vec::new();
-            ringkv_wire::native::encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(ErrorCode::Unauthorized, message)));
-            FirstFrame::Refuse(bytes)
-        };
-        let hello = match peer_hello::decode_hello(frame) {
-            Ok(hello) => hello,
-            Err(error) => return refuse(error.what),
-        };
-        let wish = LinkWish::of_id(frame.id);
-        if let Err(why) = self.judge_peer(&hello, wish) {
-            self.notice(hello.from, "turned away", || format!("a link of node {} is refused: {why}", hello.from));
-            return refuse(&why);
-        }
-        let mut nonce = [0; 16];
-        nonce[..8].copy_from_slice(&self.io.random_u64().to_le_bytes());
-        nonce[8..].copy_from_slice(&self.io.random_u64().to_le_bytes());
-        let proof = self.key.prove(&transcript(false, &hello, &nonce));
-        let version = negotiate(hello.version_min, hello.version_max).expect("just judged");
-        let epoch = self.epoch();
-        let wall_ms = self.io.wall_ms();
-        let mut welcome = Vec::new();
-        peer_hello::encode_welcome(&mut welcome, &PeerWelcome { version, from: self.me, boot: self.boot, epoch, wall_ms, nonce, proof });
-        set_frame_id(&mut welcome, wish.map_or(0, LinkWish::id));
-        FirstFrame::Welcome { hello, nonce, welcome, wish }
-    }
-
-    /// Checks whether a link is acceptable. The error is shown on both nodes.
-    fn judge_peer(&self, hello: &PeerHello, wish: Option<LinkWish>) -> Result<(), String> {
-        let topology = self.topology();
-        let me = self.me;
-        let off_ms = hello.wall_ms.abs_diff(self.io.wall_ms());
-        if drill::is_cut_off() {
-            return Err("`ringkv local --cut` has cut it off".into());
-        }
-        if hello.version_max < PEER_VERSION_MIN {
-            return Err(TOO_OLD.into());
-        }
-        if negotiate(hello.version_min, hello.version_max).is_none() {
-            return Err("no version of the messages between nodes in common".into());
-        }
-        if off_ms > GOSSIP_CLOCK_MS_MAX {
-            return Err(format!("the clocks differ by {off_ms} ms: set them (at most {GOSSIP_CLOCK_MS_MAX} ms)"));
-        }
-        // A node without a cluster may connect to ask for the topology. Its cluster key is checked afterwards.
-        if (hello.cluster, hello.from, hello.to, hello.core) == (CLUSTER_UNKNOWN, ANY_NODE, ANY_NODE, 0) {
-            return Ok(());
-        }
-        if hello.cluster != topology.cluster() {
-            return Err(format!(
-                "this is a node of cluster {:016x}, not of {:016x}; were both founded with the same list?",
-                topology.cluster(),
-                hello.cluster
-            ));
-        }
-        if hello.version_max < topology.version() {
-            return Err(format!("the cluster is at version {}, which this node's release does not know", topology.version()));
-        }
-        if hello.vnodes != topology.vnodes() {
-            return Err(format!("this cluster has {} vnodes, not {}, and keeps them for its life", topology.vnodes(), hello.vnodes));
-        }
-        if hello.to != me {
-            return Err(format!("this is node {me}, not {}: the address in the topology is another node's", hello.to));
-        }
-        if hello.from == me && hello.boot != self.boot {
-            return Err(format!("node id {me} is taken: this node has it"));
-        }
-        let is_for_databases = group_at(hello.core).is_some() && self.peers.is_some();
-        if is_for_databases && wish.is_none() {
-            return Err("a link to the databases must name its traffic".into());
-        }
-        if !is_for_databases && hello.core >= self.node.cores {
-            return Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core));
-        }
-        Ok(())
-    }
-
     /// Stores a record in this core's replica. Returns the answer, and the receipt that it must wait for.
     ///
     /// Returns `None` if the record is so old that only a disk read can tell whether it may be stored. A task then answers the ticket that
@@ -185,8 +92,8 @@ impl Cluster {
         later: impl FnOnce() -> (Ticket, Mono),
     ) -> Option<(Message<'static>, Receipt)> {
         let place = incoming.place;
-        let held = self.known_of(key_at(place, incoming.token), place.kind, place.element);
-        match self.store_judged(incoming, held, false) {
+        let held = self.store.known_of(key_at(place, incoming.token), place.kind, place.element);
+        match self.store.put(incoming, held, false) {
             Some(answer) => Some(answer),
             None => {
                 let Some(reservation) = self.repair.room_for(place.key.len() + cell_bytes(incoming.cell)).filter(|_| self.admit.begin())
@@ -194,154 +101,9 @@ impl Cluster {
                     return Some((Message::Refused { why: Refusal::Overloaded }, Receipt::FULFILLED));
                 };
                 let (ticket, deadline) = later();
-                self.store_when_read(incoming, ticket, deadline, reservation);
+                store_when_read(self, incoming, ticket, deadline, reservation);
                 None
             }
-        }
-    }
-
-    /// The versions that memory holds for a place, unless they are of a tombstone or expired value that may be dropped at any moment.
-    fn known_of(&self, key: KeyRef<'_>, kind: Kind, element: &[u8]) -> Option<Held> {
-        let vnode = self.engine.vnode_of(key);
-        let kept = |cell: &Record<'_>, seq| (!self.engine.may_forget(key.namespace, vnode, cell)).then(|| held_of(cell, seq));
-        self.engine.held(key, kind, element, kept).flatten()
-    }
-
-    /// Checks and stores a record. `held` is what is known of its place, and `is_all` says whether that includes the disk. Returns `None`
-    /// if the disk must be read first.
-    fn store_judged(&self, incoming: &Incoming<'_>, held: Option<Held>, is_all: bool) -> Option<(Message<'static>, Receipt)> {
-        let &Incoming { head, place, token, road, cell } = incoming;
-        let refused = |why| Some((Message::Refused { why }, Receipt::FULFILLED));
-        let Some(durability) = self.namespace_durability(place.namespace).filter(|_| place.namespace != NAMESPACE_SYSTEM) else {
-            // This node has not received the namespace's definition yet.
-            return refused(Refusal::Behind { epoch: self.epoch() });
-        };
-        let key = key_at(place, token);
-        let pair = (place.namespace, self.engine.vnode_of(key));
-        let told = match self.moves.told(self.epoch(), pair.1, pair.0, self.rf(pair.0)) {
-            Ok(told) => told,
-            Err(why) => return refused(why),
-        };
-        let verdict = self.forget.verdict(&self.engine, pair, told, (road, cell), held, is_all);
-        let (fence, kept, held) = match verdict {
-            Verdict::Take(kept) => (Fence::Open, kept, held),
-            // This replica has already dropped the tombstone, which counts as holding it.
-            Verdict::IsHere => {
-                (Fence::UnlessHeld, *cell, held.map(|held| if held.version < cell.version { held_of(cell, held.seq) } else { held }))
-            }
-            Verdict::UnlessHeld => (Fence::UnlessHeld, *cell, held),
-            Verdict::Look => return None,
-        };
-        let (act, side) = self.as_replica(place.namespace, |replica| replica.on_store(head, token, road, cell, held, fence));
-        self.on_side(side);
-        match act {
-            Act::Refuse { why } => refused(why),
-            Act::AnswerWhenDurable { seq, holds } => Some((Message::Stored { holds }, shown_after(durability, seq))),
-            Act::Append => {
-                let mut batch = self.engine.batch(durability == Durability::Sync);
-                batch.put_copy(key, place.kind, place.element, &kept);
-                let change = self.repair.trees.change_of(&self.engine, &key.place(place.kind, place.element), &kept, self.io.wall_ms());
-                let written = self.engine.write_admitted(&batch);
-                self.engine.give_back(batch);
-                match written {
-                    Ok(seq) => {
-                        // A deadline travels with its value, even if this replica had that.
-                        let element = (place.kind == Kind::Field).then_some(place.element);
-                        self.owe(key, &ringkv_regions::cell::Cell { key: place.key, element, record: *cell }, seq);
-                        if !Planted::LeafKeepsHash.is_in(self.planted) || !change.is_overwrite() {
-                            self.repair.trees.apply(change, seq);
-                        }
-                        let early = Planted::AckBeforeSync.is_in(self.planted);
-                        let is_early = early && durability == Durability::Sync;
-                        let receipt = if is_early { Receipt::FULFILLED } else { self.receipt(seq, durability) };
-                        Some((Message::Stored { holds: Holds::Stored }, receipt))
-                    }
-                    // The disk may hold it already, and a read waits for that answer.
-                    Err(EngineError::DiskFull) if road == Road::WriteBack && !is_all => None,
-                    Err(error) => refused(refusal_of(&error)),
-                }
-            }
-        }
-    }
-
-    /// In a task, reads the record's place from disk, then checks and stores the record, and answers.
-    fn store_when_read(self: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticket, deadline: Mono, reservation: Reservation) {
-        let cluster = self.clone();
-        let &Incoming { head, place, token, road, cell } = incoming;
-        let namespace = place.namespace;
-        let kind = place.kind;
-        let cell = OwnedCell::new(cell);
-        let key = place.key.to_vec();
-        let element = place.element.to_vec();
-        drop(self.io.spawn(Class::Replication, async move {
-            let _reservation = reservation;
-            let place = Place { namespace, key: &key, kind, element: &element };
-            let permit = cluster.admit.read(CHUNK_BYTES).await;
-            let found = cluster.engine.read_element(cluster.key(namespace, &key), kind, &element).await;
-            drop(permit);
-            let (answer, receipt) = match found {
-                Ok(found) => {
-                    let of = cluster.key(namespace, &key);
-                    let is_kept = |cell: &Record<'_>| !cluster.engine.may_forget(namespace, cluster.engine.vnode_of(of), cell);
-                    let on_disk = found.cell().filter(is_kept).map(|cell| held_of(&cell, found.settled));
-                    // What was stored meanwhile is in memory.
-                    let held = on_disk.into_iter().chain(cluster.known_of(of, kind, &element)).reduce(Held::join);
-                    let incoming = Incoming { head, place: &place, token, road, cell: &cell.as_cell() };
-                    let answer = cluster.store_judged(&incoming, held, true);
-                    answer.unwrap_or((Message::Refused { why: Refusal::Fenced }, Receipt::FULFILLED))
-                }
-                Err(error) => (Message::Refused { why: refusal_of(&error) }, Receipt::FULFILLED),
-            };
-            cluster.answer_peer(&ticket, receipt, deadline, &answer);
-            cluster.admit.end();
-        }));
-    }
-
-    /// Checks whether this core may serve a read of the place.
-    pub fn may_read(&self, head: Head, key: KeyRef<'_>) -> Result<(), Refusal> {
-        if self.namespace_durability(key.namespace).is_none() || key.namespace == NAMESPACE_SYSTEM {
-            return Err(Refusal::Behind { epoch: self.epoch() });
-        }
-        if !self.moves.is_open(self.engine.vnode_of(key), self.rf(key.namespace)) {
-            return Err(Refusal::Behind { epoch: self.epoch() });
-        }
-        let (verdict, side) = self.as_replica(key.namespace, |replica| replica.on_read(head, key.token));
-        self.on_side(side);
-        verdict
-    }
-
-    /// Shows a key's head and the log sequence that it depends on, if memory has them. Unless `full`, the value may be missing (V1).
-    #[inline]
-    pub(crate) fn peek<R>(&self, key: KeyRef<'_>, full: bool, show: impl FnOnce(Option<&Record<'_>>, Seq) -> R) -> Option<R> {
-        if full {
-            // A get asks one replica for the value, so it counts once.
-            let peeked = self.engine.peek(key, show).ok();
-            self.stats.peeked(peeked.is_some());
-            return peeked;
-        }
-        if Planted::DigestSkipsTables.is_in(self.planted)
-            && let Some((cell, seq)) = self.engine.held(key, Kind::Head, b"", |cell, seq| (OwnedCell::new(cell), seq))
-        {
-            return Some(show(Some(&cell.as_cell()), seq));
-        }
-        let found = self.engine.peek_versions(key).ok()?;
-        Some(show(found.cell.as_ref(), found.settled))
-    }
-
-    /// Applies one of the replica's rules.
-    fn as_replica<R>(&self, namespace: NamespaceId, rule: impl FnOnce(&mut Replica<'_>) -> R) -> R {
-        let (topology, rf, now_ms) = (&*self.borrow_topology(), self.rf(namespace), self.now_ms());
-        let (me, votes, planted) = (self.me, topology.is_founded(), self.planted);
-        self.engine.with_clock(|clock| rule(&mut Replica { me, topology, rf, votes, clock, now_ms, planted }))
-    }
-
-    fn on_side(&self, side: Option<Side>) {
-        match side {
-            None => {}
-            Some(Side::FetchTopology { epoch }) => self.wants_topology.set(self.wants_topology.get().max(epoch)),
-            Some(Side::Skewed { ahead_ms }) => self.notice(0, "a stamp", || {
-                format!("a write is refused: its version lies {ahead_ms} ms ahead of this node's clock, so some node's clock is wrong")
-            }),
         }
     }
 
@@ -376,89 +138,14 @@ impl Cluster {
         drop(self.io.spawn(Class::Read, async move {
             let place = Place { namespace, key: &key, kind: Kind::Head, element: b"" };
             let ticket = Ticket { origin: Origin::Local(id), id: u64::from(attempt) };
-            cluster.read_for(&ticket, &place, asked, deadline).await;
+            read_for(&cluster, &ticket, &place, asked, deadline).await;
         }));
-    }
-
-    /// Reads a record, and answers once it is durable.
-    async fn read_for(self: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, asked: AsAsked, deadline: Mono) {
-        let permit = self.admit.read(CHUNK_BYTES).await;
-        if self.io.now() >= deadline {
-            return self.refuse_peer(ticket, Refusal::DeadlinePassed);
-        }
-        let key = self.key(place.namespace, place.key);
-        let asked = AsAsked { absent: self.absent(place), ..asked };
-        let durability = self.namespace_durability(place.namespace).unwrap_or_default();
-        if !asked.full {
-            return match Box::pin(self.engine.read_versions(&key.place(place.kind, place.element), Cause::Lookup)).await {
-                Ok(found) => self.show_peer(ticket, asked, found.cell, shown_after(durability, found.settled), deadline),
-                Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
-            };
-        }
-        let found = match place.kind {
-            Kind::Head => self.engine.read(key).await,
-            kind => self.engine.read_element(key, kind, place.element).await,
-        };
-        let found = match found {
-            Ok(found) => found,
-            Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
-        };
-        match found.cell() {
-            Some(cell @ Record { body: Body::Chunked { len }, .. }) if !cell.is_expired(asked.now_ms) => {
-                drop(permit);
-                Box::pin(self.read_large(ticket, place, (len as usize, asked), deadline)).await;
-            }
-            cell => self.show_read(ticket, asked, cell, shown_after(durability, found.settled), deadline).await,
-        }
-    }
-
-    /// Reads a large string that is stored in chunks, once the connection has room for it.
-    async fn read_large(self: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, (len, asked): (usize, AsAsked), deadline: Mono) {
-        let room = match &ticket.origin {
-            Origin::Peer(conn) => match within(&self.io, deadline, conn.promise(len)).await {
-                Some(Some(promise)) => Some(promise),
-                _ => return self.refuse_peer(ticket, Refusal::Overloaded),
-            },
-            _ => None,
-        };
-        let _permit = self.admit.read(len).await;
-        match self.engine.read_whole(self.key(place.namespace, place.key)).await {
-            Ok(whole) => {
-                let durability = self.namespace_durability(place.namespace).unwrap_or_default();
-                let receipt = shown_after(durability, whole.settled());
-                self.show_read(ticket, asked, whole.cell(), receipt, deadline).await;
-            }
-            Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
-        }
-        drop(room);
-    }
-
-    /// This core's own coordinator gets a value while the read's permit pays for it. Nothing would pay for a queued reply.
-    async fn show_read(self: &Rc<Cluster>, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
-        if let Origin::Local(id) = ticket.origin
-            && let Some(Ok(_)) = within(&self.io, deadline, receipt.fulfilled(&self.engine)).await
-        {
-            let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
-            return self.requests.on_local(self, id, ticket.id as u32, &Replica::read_answer(asked.full, shown, asked.now_ms));
-        }
-        self.show_peer(ticket, asked, cell, receipt, deadline);
-    }
-
-    fn show_peer(&self, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
-        let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
-        let message = Replica::read_answer(asked.full, shown, asked.now_ms);
-        self.answer_peer(ticket, receipt, deadline, &message);
-    }
-
-    /// The version that an absent key has now.
-    pub(crate) fn absent(&self, place: &Place<'_>) -> Version {
-        self.forget.absent(&self.engine, place.namespace, self.engine.vnode_of(self.key(place.namespace, place.key)))
     }
 
     /// Refuses a client's version that no clock of the cluster can have issued. A node that has not verified its own clock cannot tell
     /// that, and answers `Unavailable`.
     pub fn refuse_version(&self, ticket: &Ticket) {
-        if self.knows_clocks() {
+        if self.clock.is_known() {
             self.fail(ticket, ErrorCode::BadRequest, BAD_VERSION);
         } else {
             self.fail(ticket, ErrorCode::Unavailable, "this node is still comparing its clock with the other nodes'");
@@ -488,6 +175,188 @@ impl Cluster {
     }
 }
 
+/// Checks the hello of an incoming link.
+pub fn greet_peer(cluster: &Cluster, frame: &Frame<'_>) -> FirstFrame {
+    let refuse = |message: &str| {
+        let mut bytes = Vec::new();
+        ringkv_wire::native::encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(ErrorCode::Unauthorized, message)));
+        FirstFrame::Refuse(bytes)
+    };
+    let hello = match peer_hello::decode_hello(frame) {
+        Ok(hello) => hello,
+        Err(error) => return refuse(error.what),
+    };
+    let wish = LinkWish::of_id(frame.id);
+    if let Err(why) = judge_peer(cluster, &hello, wish) {
+        cluster.notice(hello.from, "turned away", || format!("a link of node {} is refused: {why}", hello.from));
+        return refuse(&why);
+    }
+    let mut nonce = [0; 16];
+    nonce[..8].copy_from_slice(&cluster.io.random_u64().to_le_bytes());
+    nonce[8..].copy_from_slice(&cluster.io.random_u64().to_le_bytes());
+    let proof = cluster.key.prove(&transcript(false, &hello, &nonce));
+    let version = negotiate(hello.version_min, hello.version_max).expect("just judged");
+    let epoch = cluster.epoch();
+    let wall_ms = cluster.io.wall_ms();
+    let mut welcome = Vec::new();
+    peer_hello::encode_welcome(&mut welcome, &PeerWelcome { version, from: cluster.me, boot: cluster.boot, epoch, wall_ms, nonce, proof });
+    set_frame_id(&mut welcome, wish.map_or(0, LinkWish::id));
+    FirstFrame::Welcome { hello, nonce, welcome, wish }
+}
+
+/// Checks whether a link is acceptable. The error is shown on both nodes.
+fn judge_peer(cluster: &Cluster, hello: &PeerHello, wish: Option<LinkWish>) -> Result<(), String> {
+    let topology = cluster.topology();
+    let me = cluster.me;
+    let off_ms = hello.wall_ms.abs_diff(cluster.io.wall_ms());
+    if drill::is_cut_off() {
+        return Err("`ringkv local --cut` has cut it off".into());
+    }
+    if hello.version_max < PEER_VERSION_MIN {
+        return Err(TOO_OLD.into());
+    }
+    if negotiate(hello.version_min, hello.version_max).is_none() {
+        return Err("no version of the messages between nodes in common".into());
+    }
+    if off_ms > GOSSIP_CLOCK_MS_MAX {
+        return Err(format!("the clocks differ by {off_ms} ms: set them (at most {GOSSIP_CLOCK_MS_MAX} ms)"));
+    }
+    // A node without a cluster may connect to ask for the topology. Its cluster key is checked afterwards.
+    if (hello.cluster, hello.from, hello.to, hello.core) == (CLUSTER_UNKNOWN, ANY_NODE, ANY_NODE, 0) {
+        return Ok(());
+    }
+    if hello.cluster != topology.cluster() {
+        return Err(format!(
+            "this is a node of cluster {:016x}, not of {:016x}; were both founded with the same list?",
+            topology.cluster(),
+            hello.cluster
+        ));
+    }
+    if hello.version_max < topology.version() {
+        return Err(format!("the cluster is at version {}, which this node's release does not know", topology.version()));
+    }
+    if hello.vnodes != topology.vnodes() {
+        return Err(format!("this cluster has {} vnodes, not {}, and keeps them for its life", topology.vnodes(), hello.vnodes));
+    }
+    if hello.to != me {
+        return Err(format!("this is node {me}, not {}: the address in the topology is another node's", hello.to));
+    }
+    if hello.from == me && hello.boot != cluster.boot {
+        return Err(format!("node id {me} is taken: this node has it"));
+    }
+    let is_for_databases = group_at(hello.core).is_some() && cluster.peers.is_some();
+    if is_for_databases && wish.is_none() {
+        return Err("a link to the databases must name its traffic".into());
+    }
+    if !is_for_databases && hello.core >= cluster.node.cores {
+        return Err(format!("this node has {} cores, and core {} is wanted", cluster.node.cores, hello.core));
+    }
+    Ok(())
+}
+
+/// In a task, reads the record's place from disk, then checks and stores the record, and answers.
+fn store_when_read(cluster: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticket, deadline: Mono, reservation: Reservation) {
+    let ours = cluster.clone();
+    let &Incoming { head, place, token, road, cell } = incoming;
+    let namespace = place.namespace;
+    let kind = place.kind;
+    let cell = OwnedCell::new(cell);
+    let key = place.key.to_vec();
+    let element = place.element.to_vec();
+    drop(cluster.io.spawn(Class::Replication, async move {
+        let _reservation = reservation;
+        let place = Place { namespace, key: &key, kind, element: &element };
+        let permit = ours.admit.read(CHUNK_BYTES).await;
+        let found = ours.engine.read_element(ours.key(namespace, &key), kind, &element).await;
+        drop(permit);
+        let (answer, receipt) = match found {
+            Ok(found) => {
+                let of = ours.key(namespace, &key);
+                let is_kept = |cell: &Record<'_>| !ours.engine.may_forget(namespace, ours.engine.vnode_of(of), cell);
+                let on_disk = found.cell().filter(is_kept).map(|cell| held_of(&cell, found.settled));
+                // What was stored meanwhile is in memory.
+                let held = on_disk.into_iter().chain(ours.store.known_of(of, kind, &element)).reduce(Held::join);
+                let incoming = Incoming { head, place: &place, token, road, cell: &cell.as_cell() };
+                let answer = ours.store.put(&incoming, held, true);
+                answer.unwrap_or((Message::Refused { why: Refusal::Fenced }, Receipt::FULFILLED))
+            }
+            Err(error) => (Message::Refused { why: refusal_of(&error) }, Receipt::FULFILLED),
+        };
+        ours.answer_peer(&ticket, receipt, deadline, &answer);
+        ours.admit.end();
+    }));
+}
+
+/// Reads a record, and answers once it is durable.
+async fn read_for(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, asked: AsAsked, deadline: Mono) {
+    let permit = cluster.admit.read(CHUNK_BYTES).await;
+    if cluster.io.now() >= deadline {
+        return cluster.refuse_peer(ticket, Refusal::DeadlinePassed);
+    }
+    let key = cluster.key(place.namespace, place.key);
+    let asked = AsAsked { absent: cluster.store.absent(place), ..asked };
+    let durability = cluster.namespace_durability(place.namespace).unwrap_or_default();
+    if !asked.full {
+        return match Box::pin(cluster.engine.read_versions(&key.place(place.kind, place.element), Cause::Lookup)).await {
+            Ok(found) => show_peer(cluster, ticket, asked, found.cell, shown_after(durability, found.settled), deadline),
+            Err(error) => cluster.refuse_peer(ticket, refusal_of(&error)),
+        };
+    }
+    let found = match place.kind {
+        Kind::Head => cluster.engine.read(key).await,
+        kind => cluster.engine.read_element(key, kind, place.element).await,
+    };
+    let found = match found {
+        Ok(found) => found,
+        Err(error) => return cluster.refuse_peer(ticket, refusal_of(&error)),
+    };
+    match found.cell() {
+        Some(cell @ Record { body: Body::Chunked { len }, .. }) if !cell.is_expired(asked.now_ms) => {
+            drop(permit);
+            Box::pin(read_large(cluster, ticket, place, (len as usize, asked), deadline)).await;
+        }
+        cell => show_read(cluster, ticket, asked, cell, shown_after(durability, found.settled), deadline).await,
+    }
+}
+
+/// Reads a large string that is stored in chunks, once the connection has room for it.
+async fn read_large(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, (len, asked): (usize, AsAsked), deadline: Mono) {
+    let room = match &ticket.origin {
+        Origin::Peer(conn) => match within(&cluster.io, deadline, conn.promise(len)).await {
+            Some(Some(promise)) => Some(promise),
+            _ => return cluster.refuse_peer(ticket, Refusal::Overloaded),
+        },
+        _ => None,
+    };
+    let _permit = cluster.admit.read(len).await;
+    match cluster.engine.read_whole(cluster.key(place.namespace, place.key)).await {
+        Ok(whole) => {
+            let durability = cluster.namespace_durability(place.namespace).unwrap_or_default();
+            let receipt = shown_after(durability, whole.settled());
+            show_read(cluster, ticket, asked, whole.cell(), receipt, deadline).await;
+        }
+        Err(error) => cluster.refuse_peer(ticket, refusal_of(&error)),
+    }
+    drop(room);
+}
+
+/// This core's own coordinator gets a value while the read's permit pays for it. Nothing would pay for a queued reply.
+async fn show_read(cluster: &Rc<Cluster>, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
+    if let Origin::Local(id) = ticket.origin
+        && let Some(Ok(_)) = within(&cluster.io, deadline, receipt.fulfilled(&cluster.engine)).await
+    {
+        let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
+        return cluster.requests.on_local(cluster, id, ticket.id as u32, &Replica::read_answer(asked.full, shown, asked.now_ms));
+    }
+    show_peer(cluster, ticket, asked, cell, receipt, deadline);
+}
+
+fn show_peer(cluster: &Cluster, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
+    let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
+    let message = Replica::read_answer(asked.full, shown, asked.now_ms);
+    cluster.answer_peer(ticket, receipt, deadline, &message);
+}
+
 fn unknown_because(why: Option<Refusal>) -> &'static str {
     match why {
         None => "too few replicas confirmed the write in time; it may still happen",
@@ -496,17 +365,6 @@ fn unknown_because(why: Option<Refusal>) -> &'static str {
         Some(Refusal::ClockAhead { .. }) => "a replica's clock is behind the write's version; the write may still happen",
         Some(Refusal::Stopped) => "a replica has stopped acknowledging; the write may still happen",
         Some(_) => "replicas refused the write; it may still happen",
-    }
-}
-
-pub(crate) fn refusal_of(error: &EngineError) -> Refusal {
-    match error {
-        EngineError::DiskFull => Refusal::DiskFull,
-        EngineError::Superseded => Refusal::Fenced,
-        EngineError::Overloaded | EngineError::TooLarge => Refusal::Overloaded,
-        // The range is mended soon, so a coordinator that needs this replica asks again.
-        EngineError::Corrupt { .. } | EngineError::Lost(_) => Refusal::NotVoting,
-        EngineError::Stopped(_) | EngineError::Io(_) | EngineError::Unsupported { .. } => Refusal::Stopped,
     }
 }
 
@@ -633,7 +491,7 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
             conn.begin_request();
             let ticket = Ticket { origin: Origin::Peer(conn.clone()), id };
             if !late::is_held_up(cluster, &ticket, from, head, &message) {
-                cluster.handle_question(ticket, from, head, token, message);
+                handle_question(cluster, ticket, from, head, token, message);
             }
         }
         if !is_sound {
@@ -653,10 +511,6 @@ pub(crate) fn token_in(message: &AnyMessage<'_>) -> Token {
         AnyMessage::Plain(Message::Store { place, .. } | Message::Read { place, .. }) => token_of(place.key),
         _ => 0,
     }
-}
-
-pub(crate) fn key_at<'a>(place: &Place<'a>, token: Token) -> KeyRef<'a> {
-    KeyRef { namespace: place.namespace, token, key: place.key }
 }
 
 /// The record that a request looks up in memory.
@@ -690,105 +544,103 @@ fn is_question(message: &AnyMessage<'_>) -> bool {
     }
 }
 
-impl Cluster {
-    pub(crate) fn handle_question(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: AnyMessage<'_>) {
-        match message {
-            AnyMessage::Plain(message) => self.handle_peer(ticket, from, head, token, &message),
-            AnyMessage::Repair(RepairMessage::Ask(ask)) => self.handle_repair(ticket, from, head, ask),
-            AnyMessage::Repair(RepairMessage::Forget(forget)) => self.handle_forget(ticket, from, head, forget),
-            AnyMessage::Move(message) => self.handle_move(ticket, from, head, message),
-            AnyMessage::Repair(RepairMessage::Answer(_)) => unreachable!("only questions come this far"),
-        }
+pub(crate) fn handle_question(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: AnyMessage<'_>) {
+    match message {
+        AnyMessage::Plain(message) => handle_peer(cluster, ticket, from, head, token, &message),
+        AnyMessage::Repair(RepairMessage::Ask(ask)) => repair::handle_repair(cluster, ticket, from, head, ask),
+        AnyMessage::Repair(RepairMessage::Forget(forget)) => forget::handle_forget(cluster, ticket, from, head, forget),
+        AnyMessage::Move(message) => moves::handle_move(cluster, ticket, from, head, message),
+        AnyMessage::Repair(RepairMessage::Answer(_)) => unreachable!("only questions come this far"),
     }
+}
 
-    fn handle_peer(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: &Message<'_>) {
-        let deadline = self.io.now().plus(Duration::from_millis(u64::from(head.deadline_ms.min(DEADLINE_MS_MAX))));
-        match message {
-            Message::AskClock => {
-                let (answer, side) = self.as_replica(NAMESPACE_SYSTEM, |replica| replica.on_ask_clock(head));
-                self.on_side(side);
-                self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &answer);
-            }
-            Message::Store { .. } | Message::Read { .. } if self.owner(token) != self.core() => {
-                return self.refuse_peer(&ticket, Refusal::NotReplica);
-            }
-            Message::Store { place, road, cell } => {
-                let incoming = Incoming { head, place, token, road: *road, cell };
-                if let Some((answer, receipt)) = self.replicate_store(&incoming, || (ticket.clone(), deadline)) {
-                    self.answer_peer(&ticket, receipt, deadline, &answer);
-                }
-            }
-            Message::Read { place, full, now_ms } => match self.may_read(head, key_at(place, token)) {
-                Err(why) => self.refuse_peer(&ticket, why),
-                Ok(()) => self.read_for_peer(ticket, place, token, AsAsked::new(*full, *now_ms), deadline),
-            },
-            Message::FetchTopology => {
-                let mut bytes = Vec::new();
-                topology_codec::encode(&self.topology(), &mut bytes);
-                self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Topology { bytes: &bytes });
-            }
-            Message::Correct if self.address_of(from).is_some() => {
-                self.fetch_topology(from);
-                self.end_question(&ticket);
-            }
-            // The sender is not in this node's topology, so it can be asked only over the link that it opened.
-            Message::Correct => {
-                if self.may_ask_topology() {
-                    self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::FetchTopology);
-                } else {
-                    self.end_question(&ticket);
-                }
-            }
-            Message::Topology { bytes } => {
-                self.on_topology_bytes(bytes);
-                self.end_question(&ticket);
-            }
-            Message::Namespaces { bytes } | Message::NamespacesNext { bytes } => self.take_namespaces(ticket, bytes, deadline),
-            Message::Errand { bytes } => match self.on_errand.get() {
-                Some(hook) => hook(ticket, head, bytes),
-                None => self.refuse_peer(&ticket, Refusal::NotVoting),
-            },
-            _ => unreachable!("only questions come this far"),
+fn handle_peer(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: &Message<'_>) {
+    let deadline = cluster.io.now().plus(Duration::from_millis(u64::from(head.deadline_ms.min(DEADLINE_MS_MAX))));
+    match message {
+        Message::AskClock => {
+            let (answer, side) = cluster.store.as_replica(NAMESPACE_SYSTEM, |replica| replica.on_ask_clock(head));
+            cluster.store.on_side(side);
+            cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &answer);
         }
-        if self.wants_topology.take().max(head.epoch) > self.epoch() {
-            self.fetch_topology(from);
+        Message::Store { .. } | Message::Read { .. } if cluster.owner(token) != cluster.core() => {
+            return cluster.refuse_peer(&ticket, Refusal::NotReplica);
         }
+        Message::Store { place, road, cell } => {
+            let incoming = Incoming { head, place, token, road: *road, cell };
+            if let Some((answer, receipt)) = cluster.replicate_store(&incoming, || (ticket.clone(), deadline)) {
+                cluster.answer_peer(&ticket, receipt, deadline, &answer);
+            }
+        }
+        Message::Read { place, full, now_ms } => match cluster.store.may_read(head, key_at(place, token)) {
+            Err(why) => cluster.refuse_peer(&ticket, why),
+            Ok(()) => read_for_peer(cluster, ticket, place, token, AsAsked::new(*full, *now_ms), deadline),
+        },
+        Message::FetchTopology => {
+            let mut bytes = Vec::new();
+            topology_codec::encode(&cluster.topology(), &mut bytes);
+            cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Topology { bytes: &bytes });
+        }
+        Message::Correct if cluster.ring.address_of(from).is_some() => {
+            cluster.fetch_topology(from);
+            end_question(cluster, &ticket);
+        }
+        // The sender is not in this node's topology, so it can be asked only over the link that it opened.
+        Message::Correct => {
+            if cluster.may_ask_topology() {
+                cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::FetchTopology);
+            } else {
+                end_question(cluster, &ticket);
+            }
+        }
+        Message::Topology { bytes } => {
+            cluster.on_topology_bytes(bytes);
+            end_question(cluster, &ticket);
+        }
+        Message::Namespaces { bytes } | Message::NamespacesNext { bytes } => decisions::take_namespaces(cluster, ticket, bytes, deadline),
+        Message::Errand { bytes } => match cluster.on_errand.get() {
+            Some(hook) => hook(ticket, head, bytes),
+            None => cluster.refuse_peer(&ticket, Refusal::NotVoting),
+        },
+        _ => unreachable!("only questions come this far"),
     }
+    if cluster.ring.wanted_epoch.take().max(head.epoch) > cluster.epoch() {
+        cluster.fetch_topology(from);
+    }
+}
 
-    fn read_for_peer(self: &Rc<Cluster>, ticket: Ticket, place: &Place<'_>, token: Token, asked: AsAsked, deadline: Mono) {
-        if place.kind == Kind::Head {
-            let durability = self.namespace_durability(place.namespace).unwrap_or_default();
-            let peeked = self.peek(key_at(place, token), asked.full, |cell, settled| {
-                if asked.full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
-                    return false;
-                }
-                let receipt = shown_after(durability, settled);
-                let is_live = cell.is_some_and(|cell| cell.is_live(asked.now_ms));
-                let asked = if is_live { asked } else { AsAsked { absent: self.absent(place), ..asked } };
-                self.show_peer(&ticket, asked, cell.copied(), receipt, deadline);
-                true
-            });
-            if peeked == Some(true) {
-                return;
+fn read_for_peer(cluster: &Rc<Cluster>, ticket: Ticket, place: &Place<'_>, token: Token, asked: AsAsked, deadline: Mono) {
+    if place.kind == Kind::Head {
+        let durability = cluster.namespace_durability(place.namespace).unwrap_or_default();
+        let peeked = cluster.store.peek(key_at(place, token), asked.full, |cell, settled| {
+            if asked.full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
+                return false;
             }
+            let receipt = shown_after(durability, settled);
+            let is_live = cell.is_some_and(|cell| cell.is_live(asked.now_ms));
+            let asked = if is_live { asked } else { AsAsked { absent: cluster.store.absent(place), ..asked } };
+            show_peer(cluster, &ticket, asked, cell.copied(), receipt, deadline);
+            true
+        });
+        if peeked == Some(true) {
+            return;
         }
-        if !self.admit.begin() {
-            return self.refuse_peer(&ticket, Refusal::Overloaded);
-        }
-        let cluster = self.clone();
-        let namespace = place.namespace;
-        let kind = place.kind;
-        let key = place.key.to_vec();
-        let element = place.element.to_vec();
-        drop(self.io.spawn(Class::Read, async move {
-            let place = Place { namespace, key: &key, kind, element: &element };
-            cluster.read_for(&ticket, &place, asked, deadline).await;
-            cluster.admit.end();
-        }));
     }
+    if !cluster.admit.begin() {
+        return cluster.refuse_peer(&ticket, Refusal::Overloaded);
+    }
+    let ours = cluster.clone();
+    let namespace = place.namespace;
+    let kind = place.kind;
+    let key = place.key.to_vec();
+    let element = place.element.to_vec();
+    drop(cluster.io.spawn(Class::Read, async move {
+        let place = Place { namespace, key: &key, kind, element: &element };
+        read_for(&ours, &ticket, &place, asked, deadline).await;
+        ours.admit.end();
+    }));
+}
 
-    /// Ends a request that gets no answer.
-    fn end_question(&self, ticket: &Ticket) {
-        self.answer_frame(ticket, Vec::new(), true);
-    }
+/// Ends a request that gets no answer.
+fn end_question(cluster: &Cluster, ticket: &Ticket) {
+    cluster.answer_frame(ticket, Vec::new(), true);
 }

@@ -5,8 +5,8 @@
 
 use crate::cluster::Cluster;
 use crate::serving::listing::{Held, Listing, PageWanted};
-use crate::serving::replicate::refusal_of;
 use crate::serving::shares::first;
+use crate::store::refusal_of;
 use ringkv_base::limits::{CHUNK_BYTES, CLOCK_SKEW_MS_MAX};
 use ringkv_base::record::{Body, token_of, vnode_of};
 use ringkv_base::time::Mono;
@@ -45,12 +45,12 @@ impl Cluster {
             let (first, after) = (self.first_token(scan.vnode), after.map(<[u8]>::to_vec));
             let mut wanted = PageWanted { namespace, first, after, limit, with_values, now_ms: 0 };
             let half_time = self.half_way_to(deadline);
-            let Listing { mut keys, mut last } = self.list_live(levels.read, &mut wanted, deadline).await?;
+            let Listing { mut keys, mut last } = list_live(self, levels.read, &mut wanted, deadline).await?;
             let (mut done, count) = (0, keys.len().min(limit as usize));
             // If many keys need repair, the page ends early and in time.
             while done < count && (done == 0 || self.io.now() < half_time) {
                 let some = &mut keys[done..count.min(done + READS_AT_ONCE)];
-                self.read_doubtful(&wanted, some, levels, deadline).await?;
+                read_doubtful(self, &wanted, some, levels, deadline).await?;
                 done += some.len();
             }
             if done < keys.len() {
@@ -64,157 +64,158 @@ impl Cluster {
         })
     }
 
-    /// Replicas judge deadlines by this node's clock. So they list again if that clock is set while they are asked.
-    async fn list_live(self: &Rc<Cluster>, level: Level, wanted: &mut PageWanted, deadline: Mono) -> Result<Listing, Outcome> {
-        loop {
-            let began = self.io.now();
-            wanted.now_ms = self.now_ms();
-            let listing = self.list_at(level, wanted, deadline).await?;
-            let expected_ms = wanted.now_ms + self.io.now().since(began).as_millis() as u64;
-            if self.now_ms().abs_diff(expected_ms) <= CLOCK_SKEW_MS_MAX {
-                return Ok(listing);
-            }
-        }
-    }
-
     pub(crate) fn half_way_to(&self, deadline: Mono) -> Mono {
         self.io.now().plus(deadline.since(self.io.now()) / 2)
     }
+}
 
-    /// Reads the keys that have no `Held`. Those that have none afterwards are absent.
-    async fn read_doubtful(
-        self: &Rc<Cluster>,
-        wanted: &PageWanted,
-        keys: &mut [(Vec<u8>, Option<Held>)],
-        levels: Levels,
-        deadline: Mono,
-    ) -> Result<(), Outcome> {
-        let (names, results): (Vec<_>, Vec<_>) =
-            keys.iter_mut().filter(|(_, held)| held.is_none()).map(|(key, held)| (&key[..], held)).unzip();
-        let cells = self.quorum_cells(wanted.namespace, &names, levels, deadline).await;
-        for ((key, held), mut cell) in names.into_iter().zip(results).zip(cells) {
-            if cell.is_err() {
-                // The other reads may have taken the memory for large values.
-                cell = self.quorum_cells(wanted.namespace, &[key], levels, deadline).await.remove(0);
-            }
-            if let Some(cell) = cell?.as_ref().map(|cell| cell.as_cell()).filter(|cell| cell.is_live(self.now_ms()))
-                && let Body::Bytes(value) = cell.body
-            {
-                let value = if wanted.with_values { value.to_vec() } else { Vec::new() };
-                *held = Some(Held { version: cell.version, deadline_ms: cell.expiry.deadline_ms, value });
-            }
+/// Replicas judge deadlines by this node's clock. So they list again if that clock is set while they are asked.
+async fn list_live(cluster: &Rc<Cluster>, level: Level, wanted: &mut PageWanted, deadline: Mono) -> Result<Listing, Outcome> {
+    loop {
+        let began = cluster.io.now();
+        wanted.now_ms = cluster.now_ms();
+        let listing = list_at(cluster, level, wanted, deadline).await?;
+        let expected_ms = wanted.now_ms + cluster.io.now().since(began).as_millis() as u64;
+        if cluster.now_ms().abs_diff(expected_ms) <= CLOCK_SKEW_MS_MAX {
+            return Ok(listing);
         }
-        Ok(())
     }
+}
 
-    /// The joined pages of as many owners as the level needs.
-    pub(crate) async fn list_at(self: &Rc<Cluster>, level: Level, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Outcome> {
-        let vnode = vnode_of(wanted.first, self.node.vnodes);
-        let broken = RefCell::new(Vec::new());
-        while self.io.now() < deadline {
-            let (topology, roster) = (self.topology(), self.roster(wanted.namespace, wanted.first));
-            let need = if Planted::ScanAsksOneReplica.is_in(self.planted) { 1 } else { roster.readers(level) };
-            let mut owners = roster.owners().to_vec();
-            owners.retain(|node| self.is_alive(*node) && !broken.borrow().contains(node));
-            if owners.len() < need {
-                return Err(Outcome::Unavailable { need: need as u16, alive: owners.len() as u16, version: None });
+/// Reads the keys that have no `Held`. Those that have none afterwards are absent.
+async fn read_doubtful(
+    cluster: &Rc<Cluster>,
+    wanted: &PageWanted,
+    keys: &mut [(Vec<u8>, Option<Held>)],
+    levels: Levels,
+    deadline: Mono,
+) -> Result<(), Outcome> {
+    let (names, results): (Vec<_>, Vec<_>) = keys.iter_mut().filter(|(_, held)| held.is_none()).map(|(key, held)| (&key[..], held)).unzip();
+    let cells = cluster.quorum_cells(wanted.namespace, &names, levels, deadline).await;
+    for ((key, held), mut cell) in names.into_iter().zip(results).zip(cells) {
+        if cell.is_err() {
+            // The other reads may have taken the memory for large values.
+            cell = cluster.quorum_cells(wanted.namespace, &[key], levels, deadline).await.remove(0);
+        }
+        if let Some(cell) = cell?.as_ref().map(|cell| cell.as_cell()).filter(|cell| cell.is_live(cluster.now_ms()))
+            && let Body::Bytes(value) = cell.body
+        {
+            let value = if wanted.with_values { value.to_vec() } else { Vec::new() };
+            *held = Some(Held { version: cell.version, deadline_ms: cell.expiry.deadline_ms, value });
+        }
+    }
+    Ok(())
+}
+
+/// The joined pages of as many owners as the level needs.
+pub(crate) async fn list_at(cluster: &Rc<Cluster>, level: Level, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Outcome> {
+    let vnode = vnode_of(wanted.first, cluster.node.vnodes);
+    let broken = RefCell::new(Vec::new());
+    while cluster.io.now() < deadline {
+        let (topology, roster) = (cluster.topology(), cluster.ring.roster(wanted.namespace, wanted.first));
+        let need = if Planted::ScanAsksOneReplica.is_in(cluster.planted) { 1 } else { roster.readers(level) };
+        let mut owners = roster.owners().to_vec();
+        owners.retain(|node| cluster.is_alive(*node) && !broken.borrow().contains(node));
+        if owners.len() < need {
+            return Err(Outcome::Unavailable { need: need as u16, alive: owners.len() as u16, version: None });
+        }
+        cluster.detector.borrow().order(cluster.io.now(), &mut owners);
+        owners.sort_by_key(|node| *node != cluster.me);
+        let ask = async |rank: usize, node: u64| {
+            if rank >= need {
+                cluster.io.sleep(HEDGE_AFTER).await;
             }
-            self.detector.borrow().order(self.io.now(), &mut owners);
-            owners.sort_by_key(|node| *node != self.me);
-            let ask = async |rank: usize, node: u64| {
-                if rank >= need {
-                    self.io.sleep(HEDGE_AFTER).await;
-                }
-                // An owner that is behind is asked again, because the next one may be silent.
-                while self.io.now() < deadline && self.is_alive(node) && self.topology().epoch_of(vnode) == topology.epoch_of(vnode) {
-                    match self.list_of(node, wanted, deadline).await {
-                        Ok(page) => return Some(page),
-                        Err(Some(Refusal::Stopped | Refusal::DiskFull)) => {
-                            broken.borrow_mut().push(node);
-                            break;
-                        }
-                        Err(_) => self.io.sleep(BEHIND_RETRY).await,
+            // An owner that is behind is asked again, because the next one may be silent.
+            while cluster.io.now() < deadline && cluster.is_alive(node) && cluster.topology().epoch_of(vnode) == topology.epoch_of(vnode) {
+                match list_of(cluster, node, wanted, deadline).await {
+                    Ok(page) => return Some(page),
+                    Err(Some(Refusal::Stopped | Refusal::DiskFull)) => {
+                        broken.borrow_mut().push(node);
+                        break;
                     }
+                    Err(_) => cluster.io.sleep(BEHIND_RETRY).await,
                 }
-                None
-            };
-            let pages = first(need, owners.iter().enumerate().map(|(rank, node)| ask(rank, *node))).await;
-            if let Some(pages) = pages.filter(|_| self.topology().epoch_of(vnode) == topology.epoch_of(vnode)) {
-                assert!(pages.len() >= need, "a page is made of as many replicas as its level says");
-                let mut listing = Listing::join(pages, self.is_merging(wanted.namespace));
-                // What a read shows must be at the pending owners too (M1). A get sees to that.
-                if level != Level::One && topology.replicas(vnode, self.rf(wanted.namespace)).pending.is_some() {
-                    listing.keys.iter_mut().for_each(|(_, held)| *held = None);
-                }
-                return Ok(listing);
             }
-            self.io.sleep(BEHIND_RETRY).await;
-        }
-        Err(Outcome::DeadlinePassed)
-    }
-
-    /// The page of one owner. The errors are those of `errand`.
-    async fn list_of(self: &Rc<Cluster>, node: u64, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Option<Refusal>> {
-        if node == self.me {
-            // A task finishes its disk reads even if other owners are faster.
-            let (cluster, wanted, head) = (self.clone(), wanted.clone(), self.head(self.io.now(), Some(deadline)));
-            let task = self.io.spawn(Class::Read, async move { cluster.list_here(head, &wanted, deadline).await });
-            return Ok(within(&self.io, deadline, task).await.ok_or(None)??);
-        }
-        let vnode = vnode_of(wanted.first, self.node.vnodes);
-        match self.errand(node, vnode, Errand::List { question: &wanted.encode() }, deadline).await {
-            Ok(bytes) => Listing::decode(&bytes).map_err(|_| Some(Refusal::Stopped)),
-            Err(why) => Err(why),
-        }
-    }
-
-    /// Answers `Errand::List`.
-    pub fn give_listing(self: &Rc<Cluster>, ticket: &Ticket, head: Head, question: &[u8]) {
-        let vnode = |token| vnode_of(token, self.node.vnodes);
-        let is_sound = |it: &PageWanted| it.after.as_ref().is_none_or(|key| vnode(token_of(key)) == vnode(it.first));
-        let Some(wanted) = PageWanted::decode(question).ok().filter(|it| is_sound(it) && self.owner(it.first) == self.core()) else {
-            return self.refuse_peer(ticket, Refusal::NotReplica);
+            None
         };
-        if !self.admit.begin() {
-            return self.refuse_peer(ticket, Refusal::Overloaded);
-        }
-        let (cluster, ticket, deadline) = (self.clone(), ticket.clone(), self.deadline(head.deadline_ms));
-        drop(self.io.spawn(Class::Read, async move {
-            // The coordinator has reserved room for the page. If replicas did too, the scans of two nodes could wait for each other.
-            match cluster.list_here(head, &wanted, deadline).await {
-                Ok(page) => cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Errand { bytes: &page.encode() }),
-                Err(why) => cluster.refuse_peer(&ticket, why),
+        let pages = first(need, owners.iter().enumerate().map(|(rank, node)| ask(rank, *node))).await;
+        if let Some(pages) = pages.filter(|_| cluster.topology().epoch_of(vnode) == topology.epoch_of(vnode)) {
+            assert!(pages.len() >= need, "a page is made of as many replicas as its level says");
+            let mut listing = Listing::join(pages, cluster.is_merging(wanted.namespace));
+            // What a read shows must be at the pending owners too (M1). A get sees to that.
+            if level != Level::One && topology.replicas(vnode, cluster.ring.rf(wanted.namespace)).pending.is_some() {
+                listing.keys.iter_mut().for_each(|(_, held)| *held = None);
             }
-            cluster.admit.end();
-        }));
-    }
-
-    /// This replica's page.
-    async fn list_here(&self, head: Head, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Refusal> {
-        let key = KeyRef { namespace: wanted.namespace, token: wanted.first, key: b"" };
-        let permit = within(&self.io, deadline, self.admit.read(PAGE_BYTES)).await.ok_or(Refusal::DeadlinePassed)?;
-        self.may_read(head, key)?;
-        let (listing, receipt) = self.read_listing(wanted).await.map_err(|error| refusal_of(&error))?;
-        drop(permit);
-        let durable = within(&self.io, deadline, receipt.fulfilled(&self.engine)).await.ok_or(Refusal::DeadlinePassed)?;
-        durable.map_err(|error| refusal_of(&error))?;
-        // The vnode may have left meanwhile, and its keys with it.
-        self.may_read(head, key).map(|()| listing)
-    }
-
-    async fn read_listing(&self, wanted: &PageWanted) -> Result<(Listing, Receipt), EngineError> {
-        let &PageWanted { namespace, first, ref after, limit, with_values, now_ms } = wanted;
-        if self.is_merging(namespace) {
-            let (keys, next) = self.engine.keys_with_fields(namespace, first).await?;
-            return Ok((Listing::of_names(keys, next.is_some()), Receipt::FULFILLED));
+            return Ok(listing);
         }
-        let page =
-            self.engine.scan(namespace, vnode_of(first, self.node.vnodes), after.as_deref(), (limit as usize, with_values), now_ms).await?;
-        let listed = |ScanEntry { key, version, deadline_ms, value }| {
-            // A get fetches a large value from one replica only.
-            (key, (value.len() <= CHUNK_BYTES).then_some(Held { version, deadline_ms, value }))
-        };
-        let receipt = shown_after(self.namespace_durability(namespace).unwrap_or_default(), page.settled);
-        Ok((Listing { keys: page.entries.into_iter().map(listed).collect(), last: page.next }, receipt))
+        cluster.io.sleep(BEHIND_RETRY).await;
     }
+    Err(Outcome::DeadlinePassed)
+}
+
+/// The page of one owner. The errors are those of `errand`.
+async fn list_of(cluster: &Rc<Cluster>, node: u64, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Option<Refusal>> {
+    if node == cluster.me {
+        // A task finishes its disk reads even if other owners are faster.
+        let (ours, wanted, head) = (cluster.clone(), wanted.clone(), cluster.head(cluster.io.now(), Some(deadline)));
+        let task = cluster.io.spawn(Class::Read, async move { list_here(&ours, head, &wanted, deadline).await });
+        return Ok(within(&cluster.io, deadline, task).await.ok_or(None)??);
+    }
+    let vnode = vnode_of(wanted.first, cluster.node.vnodes);
+    match cluster.errand(node, vnode, Errand::List { question: &wanted.encode() }, deadline).await {
+        Ok(bytes) => Listing::decode(&bytes).map_err(|_| Some(Refusal::Stopped)),
+        Err(why) => Err(why),
+    }
+}
+
+/// Answers `Errand::List`.
+pub fn give_listing(cluster: &Rc<Cluster>, ticket: &Ticket, head: Head, question: &[u8]) {
+    let vnode = |token| vnode_of(token, cluster.node.vnodes);
+    let is_sound = |it: &PageWanted| it.after.as_ref().is_none_or(|key| vnode(token_of(key)) == vnode(it.first));
+    let Some(wanted) = PageWanted::decode(question).ok().filter(|it| is_sound(it) && cluster.owner(it.first) == cluster.core()) else {
+        return cluster.refuse_peer(ticket, Refusal::NotReplica);
+    };
+    if !cluster.admit.begin() {
+        return cluster.refuse_peer(ticket, Refusal::Overloaded);
+    }
+    let (ours, ticket, deadline) = (cluster.clone(), ticket.clone(), cluster.deadline(head.deadline_ms));
+    drop(cluster.io.spawn(Class::Read, async move {
+        // The coordinator has reserved room for the page. If replicas did too, the scans of two nodes could wait for each other.
+        match list_here(&ours, head, &wanted, deadline).await {
+            Ok(page) => ours.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Errand { bytes: &page.encode() }),
+            Err(why) => ours.refuse_peer(&ticket, why),
+        }
+        ours.admit.end();
+    }));
+}
+
+/// This replica's page.
+async fn list_here(cluster: &Cluster, head: Head, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Refusal> {
+    let key = KeyRef { namespace: wanted.namespace, token: wanted.first, key: b"" };
+    let permit = within(&cluster.io, deadline, cluster.admit.read(PAGE_BYTES)).await.ok_or(Refusal::DeadlinePassed)?;
+    cluster.store.may_read(head, key)?;
+    let (listing, receipt) = read_listing(cluster, wanted).await.map_err(|error| refusal_of(&error))?;
+    drop(permit);
+    let durable = within(&cluster.io, deadline, receipt.fulfilled(&cluster.engine)).await.ok_or(Refusal::DeadlinePassed)?;
+    durable.map_err(|error| refusal_of(&error))?;
+    // The vnode may have left meanwhile, and its keys with it.
+    cluster.store.may_read(head, key).map(|()| listing)
+}
+
+async fn read_listing(cluster: &Cluster, wanted: &PageWanted) -> Result<(Listing, Receipt), EngineError> {
+    let &PageWanted { namespace, first, ref after, limit, with_values, now_ms } = wanted;
+    if cluster.is_merging(namespace) {
+        let (keys, next) = cluster.engine.keys_with_fields(namespace, first).await?;
+        return Ok((Listing::of_names(keys, next.is_some()), Receipt::FULFILLED));
+    }
+    let page = cluster
+        .engine
+        .scan(namespace, vnode_of(first, cluster.node.vnodes), after.as_deref(), (limit as usize, with_values), now_ms)
+        .await?;
+    let listed = |ScanEntry { key, version, deadline_ms, value }| {
+        // A get fetches a large value from one replica only.
+        (key, (value.len() <= CHUNK_BYTES).then_some(Held { version, deadline_ms, value }))
+    };
+    let receipt = shown_after(cluster.namespace_durability(namespace).unwrap_or_default(), page.settled);
+    Ok((Listing { keys: page.entries.into_iter().map(listed).collect(), last: page.next }, receipt))
 }

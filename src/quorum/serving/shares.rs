@@ -1,20 +1,17 @@
 //! What keys with a conflict policy need of the cluster: sending shares to their replicas, and errands to other nodes.
 
 use crate::cluster::Cluster;
-use crate::repair::forgetting::Verdict;
 use crate::serving::requests::{Begin, BeginPut, Stored, Then, Waiting};
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
-use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{Levels, Outcome};
-use ringkv_cluster::repair::forget::Marks;
 use ringkv_conflict::state::ShareCell;
 use ringkv_engine::KeyRef;
 use ringkv_peers::links::At;
 use ringkv_runtime::errand::Errand;
 use ringkv_wire::command::Level;
 use ringkv_wire::frame::FrameReader;
-use ringkv_wire::peer::{Message, Refusal, Road, decode};
+use ringkv_wire::peer::{Message, Refusal, decode};
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -22,17 +19,6 @@ use std::task::Poll;
 const AT_ONCE: usize = 256;
 
 impl Cluster {
-    /// Whether this node may give dots for a key: it owns the key's vnode, and has its data.
-    pub(crate) fn gives_dots(&self, namespace: u32, vnode: u32) -> bool {
-        self.has_copy(namespace, vnode) && self.moves.is_open(vnode, self.rf(namespace))
-    }
-
-    /// Whether a new cell of this version passes the fence (G1).
-    pub(crate) fn passes_fence(&self, key: KeyRef<'_>, version: Version) -> bool {
-        let (pair, cell) = ((key.namespace, self.engine.vnode_of(key)), ringkv_base::record::Record::value(version, b""));
-        matches!(self.forget.verdict(&self.engine, pair, Marks::default(), (Road::Put, &cell), None, true), Verdict::Take(_))
-    }
-
     /// Sends shares that are durable here to all replicas, each as a put under its own version (C1). False: fewer than `level` of them
     /// have confirmed one.
     pub async fn spread(self: &Rc<Cluster>, key: KeyRef<'_>, cells: &[ShareCell], level: Level, deadline: Mono) -> bool {
@@ -61,7 +47,7 @@ impl Cluster {
     /// # Errors
     /// Why it did nothing. None: it has not answered, and may have done it.
     pub async fn errand(self: &Rc<Cluster>, node: u64, vnode: u32, errand: Errand<'_>, deadline: Mono) -> Result<Vec<u8>, Option<Refusal>> {
-        let at = self.core_of_vnode(node, vnode).map(|core| At { node, core }).filter(|at| self.link(*at).is_ok());
+        let at = self.ring.core_of_vnode(node, vnode).map(|core| At { node, core }).filter(|at| self.link(*at).is_ok());
         let (at, bytes) = (at.ok_or(Refusal::Stopped)?, errand.encode());
         let answer = self.requests.ask(self, at, &Message::Errand { bytes: &bytes }, deadline).await.ok_or(None)?;
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
@@ -79,11 +65,6 @@ impl Cluster {
             }
             _ => Err(None),
         }
-    }
-
-    /// How far behind the clocks deleted keys are forgotten.
-    pub(crate) fn forget_lag_ms(&self) -> u64 {
-        self.forget.times.lag_ms
     }
 }
 

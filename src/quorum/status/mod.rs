@@ -52,8 +52,8 @@ fn notes(cluster: &Cluster, Facts { topology, view, minority, me, vitals, .. }: 
         None => format!("no leader: {}", watcher.trouble()),
     });
     let mut notes: Vec<String> = leadership.collect();
-    notes.extend(cluster.is_restored().then(|| format!("this is restore {} of the cluster", cluster.key.restores())));
-    notes.extend(cluster.clock_troubles(cluster.io.now(), cluster.io.wall_ms()));
+    notes.extend(cluster.ring.is_restored().then(|| format!("this is restore {} of the cluster", cluster.key.restores())));
+    notes.extend(cluster.clock.troubles());
     notes.extend(minority.clone());
     if view.in_use().count() > 1 {
         notes.push(format!("{}; `ringkv cluster partitions` shows them", view.summary()));

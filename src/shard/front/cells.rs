@@ -9,6 +9,8 @@ use ringkv_base::record::{NamespaceId, Version, token_of};
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
 use ringkv_quorum::merging::failure::Failure;
+use ringkv_quorum::regions::give;
+use ringkv_quorum::regions::receive;
 use ringkv_regions::cell::cells_of;
 use ringkv_regions::ties::{Change, Occasion, SinkKind, Ties};
 use ringkv_regions::wire::{Bytes, Wire};
@@ -44,8 +46,8 @@ pub(super) async fn answer(shard: &Rc<Shard>, ticket: &Ticket, words: &[&[u8]], 
             change_ties(shard, &name, &change, deadline).await?;
             describe(shard, &name)?.encode()
         }
-        Ask::Take { take } => cluster()?.give_batch(take).await?.encode(),
-        Ask::List { namespace, epoch, vnode, after } => cluster()?.give_page((namespace, vnode), epoch, after).await?.encode(),
+        Ask::Take { take } => give::give_batch(cluster()?, take).await?.encode(),
+        Ask::List { namespace, epoch, vnode, after } => give::give_page(cluster()?, (namespace, vnode), epoch, after).await?.encode(),
         Ask::Deliver { delivery } => deliver(shard, delivery, deadline).await?.encode(),
     };
     let (mut items, mut frames) = (vec![Item::Array(bytes.len().div_ceil(PIECE_BYTES) as _)], Vec::new());
@@ -84,7 +86,7 @@ fn describe(shard: &Shard, name: &str) -> Result<Description, Failure> {
     };
     Ok(match &shard.cluster {
         Some(cluster) if !cluster.topology().is_founded() => return Err("this node has not joined its cluster yet".into()),
-        Some(cluster) => cluster.describe(map),
+        Some(cluster) => give::describe(cluster, map),
         None => Description { vnodes: vec![Seats::default(); shard.common.node.vnodes as usize], ..map },
     })
 }
@@ -94,14 +96,14 @@ async fn change_ties(shard: &Rc<Shard>, name: &str, change: &Change, deadline: M
         return Err(ALONE.into());
     }
     row_of(&shard.common.namespaces(), name)?;
-    let lineage = shard.cluster.as_ref().map_or(0, |cluster| cluster.lineage());
+    let lineage = shard.cluster.as_ref().map_or(0, |cluster| cluster.ring.lineage());
     let random = shard.common.io.random_u64().max(1);
     let changed = |table: &NamespaceTable| {
         let occasion = Occasion { lineage, now_ms: shard.now_ms(), random };
         let row = table.by_name(name).filter(|row| row.policy != Policy::Strict).ok_or(NamespaceError::Missing)?;
         let (ties, is_anew) =
             row.ties.as_deref().cloned().unwrap_or_default().changed(change, occasion).map_err(NamespaceError::Refused)?;
-        let replicas = shard.cluster.as_ref().map_or(row.replicas, |cluster| cluster.copies(row));
+        let replicas = shard.cluster.as_ref().map_or(row.replicas, |cluster| cluster.ring.copies(row));
         table.with_ties(name, ties, is_anew.then_some(replicas))
     };
     change_catalog(shard, deadline, &changed).await?;
@@ -123,7 +125,7 @@ async fn deliver(shard: &Rc<Shard>, delivery: Delivery, deadline: Mono) -> Resul
     });
     match &shard.cluster {
         _ if !is_known => Err(format!("{NO_SINK} this cluster's namespace is not linked to the sender").into()),
-        Some(cluster) => Ok(cluster.deliver(row.id, delivery, deadline).await?),
+        Some(cluster) => Ok(receive::deliver(cluster, row.id, delivery, deadline).await?),
         None => load_alone(shard, row.id, delivery).await,
     }
 }

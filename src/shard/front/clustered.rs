@@ -45,7 +45,7 @@ pub(crate) fn coordinate(
         },
         Command::Ttl { key } => cluster.quorum_get(ticket, request, (key, token, Detail::Ttl), None, deadline),
         Command::Put(Put { condition: Condition::Always, .. }) | Command::Delete(Delete { condition: Condition::Always, .. }) => {
-            if cluster.may_stamp() && shard.common.may_write(pace::cost(body.len(), 1)) {
+            if cluster.clock.may_stamp() && shard.common.may_write(pace::cost(body.len(), 1)) {
                 cluster.coordinate_write(ticket, request, token, deadline)
             } else {
                 cluster.write_later(ticket, form, body.to_vec(), deadline)

@@ -146,14 +146,14 @@ impl Counter<'_> {
         let Some(first) = self.common.engine.first_in_use(range) else { return Ok((Count::default(), None)) };
         let (namespace, vnode, node) = (range.namespace, self.vnode_of(first), &self.common.node);
         let within = TokenRange { namespace, first, last: range.last.min(TokenRange::of_vnode(namespace, vnode, node.vnodes).last) };
-        let is_here = core_of(vnode, node.cores) == self.common.core() && self.cluster.is_none_or(|it| it.is_owner(namespace, vnode));
+        let is_here = core_of(vnode, node.cores) == self.common.core() && self.cluster.is_none_or(|it| it.ring.is_owner(namespace, vnode));
         let (mut count, next) = match (is_here, has_shares) {
             (false, _) => (Count::default(), None),
             (true, false) => self.page_of_values(within, keys).await?,
             (true, true) => self.page_of_shares(within).await?,
         };
         if let Some(cluster) = self.cluster.filter(|_| count.keys > 0.0) {
-            let replicas = cluster.roster(namespace, first).owners().iter().filter(|node| cluster.is_alive(**node)).count();
+            let replicas = cluster.ring.roster(namespace, first).owners().iter().filter(|node| cluster.is_alive(**node)).count();
             count.share_bytes /= replicas.max(1) as f64;
         }
         self.breathe().await;

@@ -15,6 +15,7 @@ use ringkv_cluster::topology::settings::Work;
 use ringkv_cluster::topology::words::{self, Words};
 use ringkv_engine::{KeyRef, Seq, Value as Found, store::scan as store_scan};
 use ringkv_io::{Class, within};
+use ringkv_quorum::metadata::admin;
 use ringkv_quorum::serving::quorum::Trouble;
 use ringkv_quorum::serving::requests::Detail;
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT, shown_after};
@@ -488,7 +489,7 @@ impl Task<'_> {
         let shard = self.shard;
         if let Some(cluster) = &shard.cluster {
             self.turn_comes().await;
-            cluster.stamps_are_safe().await?;
+            cluster.clock.stamps_are_safe().await?;
             let cells = cluster.quorum_cells(self.request.namespace, &[key], self.levels(), self.deadline).await;
             let cell = cells.into_iter().next().expect("one key, one cell")?;
             match cell.filter(|cell| cell.as_cell().is_live(shard.now_ms())) {
@@ -569,7 +570,7 @@ impl Task<'_> {
     async fn answer_words(&self, text: &str) {
         let shard = self.shard;
         if let Some(cluster) = &shard.cluster {
-            return Box::pin(cluster.answer_words(self.ticket, text, self.deadline)).await;
+            return Box::pin(admin::answer_words(cluster, self.ticket, text, self.deadline)).await;
         }
         let said = match (words::parse(text), shard.common.node.care()) {
             (Ok(Words::Partitions), _) => {

@@ -216,7 +216,7 @@ pub fn report(shard: &Shard) -> Report {
             peers.report(&mut report);
         }
         cluster.repair.report(&mut report);
-        cluster.report_sinks(&mut report);
+        cluster.sinks.report(&mut report);
         cluster.forget.report(&mut report, &shard.common.engine, shard.common.io.wall_ms());
     }
     report

@@ -160,7 +160,7 @@ impl Shard {
 
     #[inline(always)]
     fn has_replica(&self, request: &Request<'_>, token: Token) -> bool {
-        self.cluster.as_ref().is_none_or(|cluster| cluster.is_owner(request.namespace, vnode_of(token, self.common.node.vnodes)))
+        self.cluster.as_ref().is_none_or(|cluster| cluster.ring.is_owner(request.namespace, vnode_of(token, self.common.node.vnodes)))
     }
 
     /// Whether a client calls a database behind which a namespace stands.

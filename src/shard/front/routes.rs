@@ -93,7 +93,8 @@ fn routes_without_vnodes(shard: &Shard, client: IpAddr) -> Routes {
             Policy::Strict => NamespaceKind::Strict,
             _ => NamespaceKind::Merging,
         };
-        let mut namespace = RouteNamespace::new(row.id, kind, shard.cluster.as_ref().map_or(row.replicas, |cluster| cluster.copies(row)));
+        let mut namespace =
+            RouteNamespace::new(row.id, kind, shard.cluster.as_ref().map_or(row.replicas, |cluster| cluster.ring.copies(row)));
         namespace.database = row.database;
         namespace.map = table.volume_of(row.id).map(|volume| map_of(shard, volume, KeyMap::clone));
         routes.namespaces.push(namespace);

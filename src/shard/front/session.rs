@@ -204,7 +204,7 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, why_no_nod
         }
         let used = HEADER_BYTES + frame.body.len();
         let Some(cluster) = &shard.cluster else { return refuse(ErrorCode::Unauthorized, "this node is in no cluster") };
-        return Some(match cluster.greet_peer(&frame) {
+        return Some(match replicate::greet_peer(cluster, &frame) {
             FirstFrame::Refuse(bytes) => Welcomed::Refuse(bytes),
             FirstFrame::Welcome { hello, nonce, welcome, wish } => Welcomed::Peer { hello: Box::new(hello), nonce, welcome, used, wish },
         });

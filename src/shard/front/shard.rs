@@ -67,7 +67,7 @@ impl Shard {
         let replicas = if row.policy == Policy::Strict {
             self.group_size() as u8
         } else {
-            self.cluster.as_ref().map_or(row.replicas, |cluster| cluster.copies(row))
+            self.cluster.as_ref().map_or(row.replicas, |cluster| cluster.ring.copies(row))
         };
         WireNamespace { replicas, ..wire_namespace(row) }
     }

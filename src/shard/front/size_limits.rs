@@ -114,7 +114,7 @@ impl SizeLimits {
             Failure::from(size_refusal(&name, max_bytes)).tell(common, ticket);
             return true;
         }
-        let writers = u64::from(common.node.cores) * cluster.map_or(1, |cluster| cluster.node_count().max(1) as u64);
+        let writers = u64::from(common.node.cores) * cluster.map_or(1, |cluster| cluster.ring.node_count().max(1) as u64);
         if writes.note(added.unwrap_or(0) as u64, max_bytes, writers, common.io.now()) {
             sizes.hurry(request.namespace);
         }
@@ -133,7 +133,7 @@ pub(crate) async fn keep_reporting(common: Rc<Common>, cluster: Rc<Cluster>) {
     while !common.is_ending() {
         let has_limits = common.has_quorum_limits();
         io.tick(if has_limits { LOOK_EVERY } else { IDLE_LOOK_EVERY }).await;
-        let pause = if has_limits && sizes.has_news() { REPORT_PAUSE_MIN } else { REPORT_PAUSE_MAX } * cluster.node_count() as u32;
+        let pause = if has_limits && sizes.has_news() { REPORT_PAUSE_MIN } else { REPORT_PAUSE_MAX } * cluster.ring.node_count() as u32;
         let is_needed = shares_sizes(&cluster) && (has_limits || common.namespaces().has_strict());
         if !is_needed || reported.is_some_and(|at| io.now().since(at) < pause) {
             continue;

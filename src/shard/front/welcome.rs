@@ -61,7 +61,7 @@ pub(super) fn announced(shard: &Shard, client: IpAddr) -> Announced {
     let mut all = Announced::clone(&announcements.others());
     all.insert(node.node_id, Announcement { host: announcements.own_host(client), native, ..Announcement::default() });
     // Clients must not be sent to the original of a restored cluster. They stay with this node while another has no port.
-    if let Some(cluster) = shard.cluster.as_ref().filter(|cluster| cluster.is_restored()) {
+    if let Some(cluster) = shard.cluster.as_ref().filter(|cluster| cluster.ring.is_restored()) {
         for node in cluster.topology().nodes() {
             all.entry(node.spec.id).or_default();
         }

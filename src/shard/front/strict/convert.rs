@@ -152,7 +152,7 @@ async fn best_holders(shard: &Shard, vnodes: &[u32]) -> Result<BTreeMap<u32, (Ho
     if let Some(cluster) = &shard.cluster {
         for node in cluster.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me) {
             let mut by_core: BTreeMap<Option<u16>, Vec<u32>> = BTreeMap::new();
-            vnodes.iter().for_each(|vnode| by_core.entry(cluster.core_of_vnode(node, *vnode)).or_default().push(*vnode));
+            vnodes.iter().for_each(|vnode| by_core.entry(cluster.ring.core_of_vnode(node, *vnode)).or_default().push(*vnode));
             for some in by_core.values() {
                 let answer = ask_holdings(shard, node, some, shard.common.io.now().plus(ANSWER_MAX)).await?;
                 let reader = &mut Reader::new(&answer);

@@ -1,10 +1,9 @@
 //! Stores the copies that one comparison brings. They go through the log. But when a new owner has got enough of a vnode that way, the
 //! rest goes straight into tables (`Engine::ingest`). Such copies count only when the comparison has ended and `finish` has succeeded.
 
-use crate::cluster::Cluster;
-use crate::repair::antientropy::{admit, token_in, write};
-use crate::repair::trees::add;
-use crate::serving::replicate::PACE_MAX;
+use super::{PACE_MAX, Store, write_copies};
+use crate::repair::antientropy::{admit, token_in};
+use crate::repair::trees::{Repair, add};
 use ringkv_base::record::{Record, Token};
 use ringkv_cluster::repair::forget::{Admit, Session};
 use ringkv_cluster::repair::{CellCopy, Place, Scope};
@@ -22,7 +21,9 @@ struct Table<'a> {
 
 /// Call `store` for each page of copies, and then `finish`. The first page always goes through the log, and needs no `finish`.
 pub(crate) struct Intake<'a> {
-    cluster: &'a Cluster,
+    store: &'a Store,
+    /// For its counters.
+    repair: &'a Repair,
     scope: Scope,
     session: Option<Session>,
     stored_bytes: u64,
@@ -30,20 +31,20 @@ pub(crate) struct Intake<'a> {
 }
 
 impl<'a> Intake<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, scope: Scope, session: Option<Session>) -> Intake<'a> {
-        Intake { cluster, scope, session, stored_bytes: 0, table: None }
+    pub(crate) fn new(store: &'a Store, repair: &'a Repair, scope: Scope, session: Option<Session>) -> Intake<'a> {
+        Intake { store, repair, scope, session, stored_bytes: 0, table: None }
     }
 
     fn is_joining(&self) -> bool {
-        self.cluster.moves.is_joining(self.scope.vnode, self.cluster.rf(self.scope.namespace))
+        self.store.moves.is_joining(self.scope.vnode, self.store.ring.rf(self.scope.namespace))
     }
 
     /// Since the comparison began, the namespace was removed, or the vnode has left or come anew.
     fn has_moved(&self) -> bool {
-        let (cluster, Scope { namespace, vnode, epoch }) = (self.cluster, self.scope);
-        cluster.namespace_durability(namespace).is_none()
-            || cluster.borrow_topology().epoch_of(vnode) != epoch
-            || !cluster.moves.is_open(vnode, cluster.rf(namespace))
+        let (store, Scope { namespace, vnode, epoch }) = (self.store, self.scope);
+        store.namespace_durability(namespace).is_none()
+            || store.ring.borrow_topology().epoch_of(vnode) != epoch
+            || !store.moves.is_open(vnode, store.ring.rf(namespace))
     }
 
     /// Stores what is admitted, and returns how many copies were refused.
@@ -51,28 +52,28 @@ impl<'a> Intake<'a> {
         if copies.is_empty() {
             return Ok(0);
         }
-        let (cluster, engine, repair) = (self.cluster, &self.cluster.engine, &self.cluster.repair);
+        let (store, engine, repair) = (self.store, &self.store.engine, self.repair);
         let bytes = copies.iter().map(|copy| pace::cost(copy.place.len() + copy.cell.len(), 1)).sum();
-        let turn = cluster.pace.join(bytes, cluster.io.now(), engine);
-        let _ = cluster.io.within(PACE_MAX, turn.come()).await;
+        let turn = store.pace.join(bytes, store.io.now(), engine);
+        let _ = store.io.within(PACE_MAX, turn.come()).await;
         // Fields go through the log, because the keys that are open in memory must hear of them.
-        let is_long = self.stored_bytes > 0 && engine.is_worth_ingesting(self.stored_bytes) && !cluster.is_merging(self.scope.namespace);
+        let is_long = self.stored_bytes > 0 && engine.is_worth_ingesting(self.stored_bytes) && !store.is_merging(self.scope.namespace);
         if self.table.is_none() && is_long && self.is_joining() {
             self.table = Some(Box::new(Table { ingest: engine.ingest().await?, first: None, last: Place::new(), cells: 0 }));
         }
         let judge = |cell, held| match self.has_moved() {
             true => (Admit::RefuseFenced, Admit::RefuseFenced),
-            false => cluster.forget.admit_copy(engine, &self.scope, self.session, self.is_joining(), (cell, held)),
+            false => store.forget.admit_copy(engine, &self.scope, self.session, self.is_joining(), (cell, held)),
         };
-        let (admitted, refused) = admit(engine, &repair.trees, &self.scope, copies, judge).await?;
+        let (admitted, refused) = admit(engine, &store.trees, &self.scope, copies, judge).await?;
         if !self.add_to_table(&admitted).await? {
-            write(engine, &repair.trees, &admitted, cluster.io.wall_ms(), |seq| cluster.owe_copies(&admitted, seq)).await?;
+            write_copies(engine, &store.trees, &admitted, store.io.wall_ms(), |seq| store.sinks.owe_copies(&admitted, seq)).await?;
         }
         self.stored_bytes += bytes as u64;
         add(&repair.received, copies.len().saturating_sub(refused as usize));
         add(&repair.refused, refused as usize);
         if refused == 0 && self.is_joining() {
-            cluster.moves.progress.note_copied(cluster.io.now());
+            store.moves.progress.note_copied(store.io.now());
         }
         Ok(refused)
     }
@@ -103,8 +104,7 @@ impl<'a> Intake<'a> {
             return Err(EngineError::Superseded);
         }
         ingest.show().await?;
-        self.cluster.owe_vnode((self.scope.namespace, self.scope.vnode));
-        self.cluster.repair.trees.mark_filled((self.scope.namespace, self.scope.vnode), (first, token_in(&last)), cells);
+        self.store.end_range((self.scope.namespace, self.scope.vnode), (first, token_in(&last)), cells);
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Two engines on a simulated disk whose cells drift apart and are compared: trees, lists, copies and the bytes of the messages together.
 
-use crate::repair::antientropy::{admit, list, marks, page_for, read, write};
+use super::write_copies;
+use crate::repair::antientropy::{admit, list, marks, page_for, read};
 use crate::repair::hashing::Trees;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Kind, Record, Token, Version, token_of, vnode_of};
@@ -83,7 +84,7 @@ impl Side {
     async fn take(&self, cells: &[ringkv_cluster::repair::CellCopy]) -> u32 {
         let judge = |cell, held| admits_cell(cell, Road::Copy, marks(&self.engine, 1, VNODE), None, held, None);
         let (admitted, refused) = admit(&self.engine, &self.trees, &SCOPE, cells, judge).await.unwrap();
-        write(&self.engine, &self.trees, &admitted, self.io.wall_ms(), drop).await.unwrap();
+        write_copies(&self.engine, &self.trees, &admitted, self.io.wall_ms(), drop).await.unwrap();
         refused
     }
 
