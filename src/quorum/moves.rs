@@ -212,10 +212,9 @@ async fn ask_marks(cluster: &Rc<Cluster>) {
             let question = MoveMessage::AskMarks(some.to_vec());
             let answer = cluster.requests.ask_move(cluster, At { node, core }, &question, deadline).await;
             let Some(MoveMessage::Marks(marks)) = answer else { break };
-            for mut marks in marks {
+            for marks in marks {
                 // S1: a majority of the owners knows each link, and a move must keep that so. The namespaces come within seconds.
-                let links = marks.namespaces.pop_if(|last| last.namespace == NAMESPACE_SYSTEM);
-                if links.is_some() && links != cluster.sinks.links() {
+                if marks.links != 0 && marks.links != cluster.sinks.links() {
                     continue;
                 }
                 let opens = cluster.moves.with(marks.part, |take| {
@@ -632,7 +631,7 @@ pub(crate) fn handle_move(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head
                     let is_empty = !has_lost && cluster.engine.newest_version(row.id, part.of.vnode).is_none();
                     MarksIn { namespace: row.id, fence, floor, is_empty }
                 });
-                MarksOf { part, namespaces: marks.chain(cluster.sinks.links()).collect() }
+                MarksOf { part, namespaces: marks.collect(), links: cluster.sinks.links() }
             });
             cluster.answer_move(&ticket, &MoveMessage::Marks(told.collect()));
         }

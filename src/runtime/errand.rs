@@ -10,13 +10,17 @@ pub const DECIDES_NAMESPACES: u8 = 1;
 /// The first byte of `Errand::Partitions`, before the vnodes that it asks about.
 pub const HOLDINGS: u8 = 6;
 
+/// In the clock value of `Errand::Compare`.
+const KNOWS_LINK: u64 = 1 << 63;
+
 /// See the module.
 #[derive(Clone, Copy, Debug)]
 pub enum Errand<'a> {
     /// Does the node answer?
     Probe,
     /// Compare the shares of a key (`conflict::compare`), and stamp above `above` from now on (C5).
-    Compare { namespace: NamespaceId, key: &'a [u8], above: u64, question: &'a [u8] },
+    /// `knows_link`: the asker knows that the namespace is linked. One that does not would tidy and merge as if its region were alone (S9).
+    Compare { namespace: NamespaceId, key: &'a [u8], above: u64, knows_link: bool, question: &'a [u8] },
     /// Carry out a client's request as a replica of its key. The answer is the client's frames.
     Forward { form: Form, id: u64, body: &'a [u8] },
     /// Take in these users, if there are any. The answer is the hash of all that the node has on disk.
@@ -67,7 +71,8 @@ impl Errand<'_> {
             Errand::Sizes { report } => [&[15], report].concat(),
             Errand::Lives { lives } => [&[16], lives].concat(),
             Errand::List { question } => [&[10], question].concat(),
-            Errand::Compare { namespace, key, above, question } => {
+            Errand::Compare { namespace, key, above, knows_link, question } => {
+                let above = above | if knows_link { KNOWS_LINK } else { 0 };
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
                 put_bytes(&mut out, key);
                 out.extend_from_slice(question);
@@ -97,7 +102,10 @@ impl Errand<'_> {
             14 => Errand::Usage { report: reader.rest() },
             15 => Errand::Sizes { report: reader.rest() },
             16 => Errand::Lives { lives: reader.rest() },
-            1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
+            1 => {
+                let (namespace, above, key) = (reader.u32()?, reader.u64()?, reader.bytes()?);
+                Errand::Compare { namespace, key, above: above & !KNOWS_LINK, knows_link: above >= KNOWS_LINK, question: reader.rest() }
+            }
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),
         })

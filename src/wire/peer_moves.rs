@@ -30,6 +30,7 @@ use super::peer::Head;
 use super::peer_body::{Cursor, malformed, take_apart};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{NAMESPACES_MAX, PEER_FRAME_BYTES_MAX, RF_CHANGING, RFS, VNODES_MAX, WORDS_BYTES_MAX};
+use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_base::record::{NamespaceId, Version};
 
 /// Kinds of frames.
@@ -136,12 +137,13 @@ pub struct Part {
     pub rf: u8,
 }
 
-/// An old owner's marks of a part that moves, in every namespace of it that it knows. If it knows links to other regions, the
-/// system's namespace comes last, and its fence is a digest of those.
+/// An old owner's marks of a part that moves, in every namespace of it that it knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarksOf {
     pub part: Part,
     pub namespaces: Vec<MarksIn>,
+    /// A digest of the links to other regions that it knows, or 0. On the wire it is the fence of a last row, that of the system's namespace.
+    pub links: u128,
 }
 
 /// What an old owner keeps of a vnode in one namespace.
@@ -209,10 +211,16 @@ pub fn encode_body(out: &mut Vec<u8>, head: Head, message: &MoveMessage) -> u16 
         }
         MoveMessage::Marks(marks) => {
             put_varint(out, marks.len() as u64);
-            for MarksOf { part, namespaces } in marks {
+            for MarksOf { part, namespaces, links } in marks {
+                let links = (*links != 0).then_some(MarksIn {
+                    namespace: NAMESPACE_SYSTEM,
+                    fence: Version(*links),
+                    floor: Version::ZERO,
+                    is_empty: true,
+                });
                 put_part(out, *part);
-                put_varint(out, namespaces.len() as u64);
-                for MarksIn { namespace, fence, floor, is_empty } in namespaces {
+                put_varint(out, (namespaces.len() + links.iter().len()) as u64);
+                for MarksIn { namespace, fence, floor, is_empty } in namespaces.iter().chain(&links) {
                     out.extend_from_slice(&namespace.to_le_bytes());
                     out.extend_from_slice(&fence.to_bytes());
                     out.extend_from_slice(&floor.to_bytes());
@@ -317,8 +325,14 @@ pub fn decode_body(kind: u16, bytes: &[u8]) -> Result<(Head, MoveMessage), WireE
             kind::ASK_MARKS => MoveMessage::AskMarks(body.parts(MARKS_VNODES_MAX)?),
             kind::MARKS => MoveMessage::Marks(body.counted(MARKS_VNODES_MAX, |body| {
                 let part = body.part()?;
-                let namespaces = body.counted(NAMESPACES_MAX + 1, Cursor::marks_in)?;
-                Ok(MarksOf { part, namespaces })
+                let mut namespaces = body.counted(NAMESPACES_MAX + 1, Cursor::marks_in)?;
+                let is_links = |last: &mut MarksIn| {
+                    last.namespace == NAMESPACE_SYSTEM
+                        && last.fence != Version::ZERO
+                        && (last.floor, last.is_empty) == (Version::ZERO, true)
+                };
+                let links = namespaces.pop_if(is_links).map_or(0, |last| last.fence.0);
+                Ok(MarksOf { part, namespaces, links })
             })?),
             kind::ASK_TAKEN => MoveMessage::AskTaken,
             kind::TAKEN => MoveMessage::Taken(body.parts(PARTS_MAX)?),
@@ -411,7 +425,7 @@ pub fn examples() -> Vec<MoveMessage> {
     all.extend(replies.map(|reply| MoveMessage::Decided(Answer { epoch, ballot: low, reply })));
     all.extend([
         MoveMessage::AskMarks(vec![one, two]),
-        MoveMessage::Marks(vec![MarksOf { part: one, namespaces }, MarksOf { part: two, namespaces: Vec::new() }]),
+        MoveMessage::Marks(vec![MarksOf { part: one, namespaces, links: 0 }, MarksOf { part: two, namespaces: Vec::new(), links: 0 }]),
         MoveMessage::AskTaken,
         MoveMessage::Taken(vec![one, two]),
         MoveMessage::Words("leave 3".to_owned()),

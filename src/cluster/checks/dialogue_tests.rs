@@ -186,7 +186,7 @@ fn a_dialogue_of_moves() {
     };
     let marks = |of: Move, fence, floor| {
         let marks = MarksIn { namespace: 1, fence: at(fence), floor: at(floor), is_empty: false };
-        MarksOf { part: Part { of, ..part }, namespaces: vec![marks] }
+        MarksOf { links: 0, part: Part { of, ..part }, namespaces: vec![marks] }
     };
     stage(&mut trace, &take);
     trace.say("node 1 tells fence 9, floor 4");

@@ -890,7 +890,7 @@ impl World {
         let it = &mut self.nodes[new];
         let Some(takeover) = it.takeover.as_mut().filter(|takeover| takeover.stage() < Stage::Joined) else { return };
         // The answer has the owner's only cell, so no namespace is left to compare.
-        takeover.told(owner, &MarksOf { part: takeover.part(), namespaces: Vec::new() });
+        takeover.told(owner, &MarksOf { links: 0, part: takeover.part(), namespaces: Vec::new() });
         if let Some(cell) = cell {
             it.clock.observe(cell.newest().hlc());
             it.append(&cell);

@@ -288,7 +288,7 @@ mod tests {
             let (fence, floor) = (version(fence), version(floor));
             MarksIn { namespace, fence, floor, is_empty: false }
         });
-        MarksOf { part: PART, namespaces: namespaces.collect() }
+        MarksOf { links: 0, part: PART, namespaces: namespaces.collect() }
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
         take.voided();
         take.told(1, &marks(&[(1, 9, 4)]));
         take.told(7, &marks(&[]));
-        take.told(2, &MarksOf { part: Part { rf: 5, ..PART }, namespaces: Vec::new() });
+        take.told(2, &MarksOf { links: 0, part: Part { rf: 5, ..PART }, namespaces: Vec::new() });
         assert_eq!((take.stage(), take.is_open(), take.next(|_| true)), (Stage::Closed, false, None), "one, a stranger, another part");
         take.told(2, &marks(&[(1, 8, 6), (2, 3, 0)]));
         assert!(take.is_open());
@@ -319,7 +319,7 @@ mod tests {
     fn with_whom_there_is_nothing_to_compare_nothing_is() {
         let empty = |namespaces: &[(NamespaceId, bool)]| {
             let marks = |&(namespace, is_empty)| MarksIn { namespace, fence: version(4), floor: version(2), is_empty };
-            MarksOf { part: PART, namespaces: namespaces.iter().map(marks).collect() }
+            MarksOf { links: 0, part: PART, namespaces: namespaces.iter().map(marks).collect() }
         };
         let mut take = TakeOver::new(PART, vec![1, 2, 3], true, None);
         take.told(1, &empty(&[(1, true), (2, true)]));
@@ -431,7 +431,7 @@ mod tests {
         take.given_up();
         assert_eq!(take.stage(), Stage::Joined);
         let marks = MarksIn { namespace: 1, fence: version(4), floor: version(2), is_empty: false };
-        open.told(2, &MarksOf { part: *part, namespaces: vec![marks] });
+        open.told(2, &MarksOf { links: 0, part: *part, namespaces: vec![marks] });
         assert_eq!(open.stage(), Stage::Open);
         open.given_up();
         assert_eq!((open.stage(), open.marks(1)), (Stage::Joined, both(4, 2)), "it told its marks before it fell");

@@ -136,8 +136,8 @@ impl Merging {
         drop(self.io.spawn(Class::Replication, async move {
             let answer = match Errand::decode(&bytes) {
                 Ok(Errand::Probe) => Ok(vec![DECIDES_NAMESPACES]),
-                Ok(Errand::Compare { namespace, key, above, question }) => {
-                    merging.answer_compare(&cluster, head, merging.key(namespace, key), (above, question)).await
+                Ok(Errand::Compare { namespace, key, above, knows_link, question }) => {
+                    merging.answer_compare(&cluster, head, merging.key(namespace, key), (above, knows_link, question)).await
                 }
                 Ok(Errand::Forward { form, id, body }) => Box::pin(merging.answer_forward(&cluster, head, (form, id), body)).await,
                 _ => Err(Refusal::NotReplica),

@@ -3,7 +3,7 @@
 //! left alone until then, or until the core stores something.
 
 use super::Merging;
-use super::sync::{KNOWS_LINK, Work};
+use super::sync::Work;
 use ringkv_base::record::{NamespaceId, Version, core_of};
 use ringkv_cluster::repair::forget::leads;
 use ringkv_conflict::tidy;
@@ -108,9 +108,8 @@ impl Merging {
         let ranges: Vec<_> = rewrites.iter().map(|rewrite| rewrite.range.clone()).chain(std::iter::once(0..=0)).collect();
         let sums = || ranges.iter().map(|range| open.state.borrow().sum(range)).collect::<Vec<_>>();
         let (planned, mut same) = (sums(), vec![true; ranges.len()]);
-        let above = version.hlc() | if ties.is_some() { KNOWS_LINK } else { 0 };
         for (cluster, node) in self.cluster.iter().cycle().zip(others) {
-            let found = self.compare(cluster, node, work, &ranges, above).await?;
+            let found = self.compare(cluster, node, work, &ranges, (version.hlc(), ties.is_some())).await?;
             same.iter_mut().zip(found.same).for_each(|(same, too)| *same &= too);
         }
         same.iter_mut().zip(planned.into_iter().zip(sums())).for_each(|(same, (planned, now))| *same &= planned == now);

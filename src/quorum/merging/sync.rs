@@ -19,10 +19,6 @@ use ringkv_wire::peer::{Head, Refusal};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-/// In the clock value of a comparison: the asking replica knows that the namespace is linked. One that does not is refused, because it
-/// would tidy and merge as if its region were alone (S9).
-pub(super) const KNOWS_LINK: u64 = 1 << 63;
-
 /// A key that is being worked on, and for how long.
 #[derive(Clone, Copy)]
 pub(super) struct Work<'a> {
@@ -104,7 +100,7 @@ impl Merging {
         let begun = self.engine.with_clock(|clock| clock.last());
         while !open.is_empty() {
             let ranges = open.split_off(open.len().saturating_sub(RANGES_MAX));
-            let found = self.compare(cluster, node, work, &ranges, if self.is_linked(work.key.namespace) { KNOWS_LINK } else { 0 }).await?;
+            let found = self.compare(cluster, node, work, &ranges, (0, self.is_linked(work.key.namespace))).await?;
             self.store(work, &found.theirs).ok()?;
             lacking.extend(found.ours.into_iter().filter(|cell| cell.version.hlc() <= begun));
             open.extend(found.open);
@@ -119,11 +115,11 @@ impl Merging {
         node: u64,
         Work { key, open, deadline }: Work<'_>,
         ranges: &[RangeInclusive<u64>],
-        above: u64,
+        (above, knows_link): (u64, bool),
     ) -> Option<Differences> {
         let mut question = Vec::new();
         compare::ask(&open.state.borrow(), ranges, &mut question);
-        let errand = Errand::Compare { namespace: key.namespace, key: key.key, above, question: &question };
+        let errand = Errand::Compare { namespace: key.namespace, key: key.key, above, knows_link, question: &question };
         let answer = cluster.errand(node, self.engine.vnode_of(key), errand, deadline).await.ok()?;
         compare::differences(&open.state.borrow(), ranges, &answer).ok()
     }
@@ -134,15 +130,14 @@ impl Merging {
         cluster: &Cluster,
         head: Head,
         key: KeyRef<'_>,
-        (above, question): (u64, &[u8]),
+        (above, knows_link, question): (u64, bool, &[u8]),
     ) -> Result<Vec<u8>, Refusal> {
         if self.owner(key.token) != self.core() || !self.is_merging(key.namespace) {
             return Err(Refusal::NotReplica);
         }
-        if above < KNOWS_LINK && self.is_linked(key.namespace) {
+        if !knows_link && self.is_linked(key.namespace) {
             return Err(Refusal::NotReplica);
         }
-        let above = above & !KNOWS_LINK;
         // Below the ceiling the promise outlasts a restart.
         self.engine.make_ceiling_durable(Version::put(above, 0)).await.map_err(|error| refusal_of(&error))?;
         let open = self.keys.open(self, key).await.map_err(|error| refusal_of(&error))?;

@@ -107,10 +107,9 @@ impl Sinks {
         self.ties.borrow().get(&namespace).map(|ties| if is_named { ties.own.region } else { 0 })
     }
 
-    /// The links of all namespaces, as an old owner tells them to a new one.
-    pub(crate) fn links(&self) -> Option<MarksIn> {
-        let digest: u128 = self.ties.borrow().values().map(|ties| u128::from(ties.stamp())).sum();
-        (digest != 0).then_some(MarksIn { namespace: NAMESPACE_SYSTEM, fence: Version(digest), floor: Version::ZERO, is_empty: true })
+    /// A digest of the links of all namespaces, which an old owner tells to a new one.
+    pub(crate) fn links(&self) -> u128 {
+        self.ties.borrow().values().map(|ties| u128::from(ties.stamp())).sum()
     }
 
     pub(crate) fn stamp(&self, namespace: NamespaceId) -> u64 {
