@@ -20,6 +20,8 @@ pub enum Others {
     /// The node is the only one of its cluster.
     None,
     Unheard,
+    /// Only one is heard, and nothing has confirmed this node's own clock. If the two differ, either may be wrong.
+    One(Bounds),
     /// Most of them are within these bounds.
     Most(Bounds),
 }
@@ -33,27 +35,38 @@ pub struct Look {
 }
 
 impl Look {
-    /// The least error of the wall clock. It is negative if that is behind, and 0 if it may be right.
+    /// How far the wall clock is from the others, at least. It is negative if that is behind, and 0 if it may be right.
     pub fn lead_ms(self) -> i64 {
         match self.others {
-            Others::Most(bounds) => bounds.lead_ms(self.now, self.wall_ms),
+            Others::One(bounds) | Others::Most(bounds) => bounds.lead_ms(self.now, self.wall_ms),
             Others::None | Others::Unheard => 0,
         }
     }
 
+    fn is_off(self) -> bool {
+        self.lead_ms().unsigned_abs() > CLOCK_SKEW_MS_MAX
+    }
+
+    /// One clock does not outvote another.
+    pub fn is_disputed(self) -> bool {
+        matches!(self.others, Others::One(_)) && self.is_off()
+    }
+
     /// The wall clock, or where it is certainly wrong, what those of most other nodes show.
     pub fn time_ms(self) -> WallMs {
-        let lead_ms = self.lead_ms();
-        if lead_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX { self.wall_ms.saturating_add_signed(-lead_ms) } else { self.wall_ms }
+        if self.is_off() && !self.is_disputed() { self.wall_ms.saturating_add_signed(-self.lead_ms()) } else { self.wall_ms }
     }
 
     /// Whether `time_ms` is confirmed, or there is nobody who could.
     pub fn is_known(self) -> bool {
-        self.others != Others::Unheard
+        self.others != Others::Unheard && !self.is_disputed()
     }
 
-    /// Why the node gives no versions. A clock that is behind does no harm, because `time_ms` stands in for it.
+    /// Why the node gives no versions. A clock that is certainly behind does no harm, because `time_ms` stands in for it.
     pub fn why_not_stamp(self) -> Option<String> {
+        if self.is_disputed() {
+            return Some(words::clock_disputed(self.lead_ms()));
+        }
         (self.lead_ms() > CLOCK_SKEW_MS_MAX as i64).then(|| words::clock_off(self.lead_ms()))
     }
 
@@ -113,5 +126,37 @@ impl Stamps {
     /// Stamps go on from the hybrid clock, which may be ahead of the time by hours.
     fn stamping_ms(self, time_ms: WallMs) -> WallMs {
         hlc_ms(self.last).max(time_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RIGHT_MS: WallMs = 1_800_000_000_000;
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn look(wall_ms: WallMs, others: fn(Bounds) -> Others) -> Look {
+        Look { now: Mono(0), wall_ms, others: others(Bounds::of(Mono(0), RIGHT_MS)) }
+    }
+
+    #[test]
+    fn most_clocks_correct_a_node_and_one_clock_only_stops_its_writes() {
+        for wall_ms in [RIGHT_MS - HOUR_MS, RIGHT_MS + HOUR_MS] {
+            let (outvoted, disputed) = (look(wall_ms, Others::Most), look(wall_ms, Others::One));
+            assert_eq!((outvoted.time_ms(), outvoted.why_not_stamp().is_some()), (RIGHT_MS, wall_ms > RIGHT_MS));
+            assert_eq!((disputed.time_ms(), disputed.why_not_stamp().is_some()), (wall_ms, true));
+            assert_eq!(Clock::default().trusted_until(disputed), None, "nothing is reclaimed");
+        }
+        let confirmed = look(RIGHT_MS + 100, Others::One);
+        assert_eq!((confirmed.is_known(), confirmed.why_not_stamp()), (true, None));
+    }
+
+    #[test]
+    fn a_node_that_hears_nobody_waits_once_and_its_last_known_time_runs_on() {
+        let (mut clock, later) = (Clock::default(), |ms: u64| Look { now: Mono(ms * 1_000_000), wall_ms: 5, others: Others::Unheard });
+        assert_eq!([0, 499, 500].map(|ms| clock.has_compared(later(ms))), [false, false, true]);
+        clock.trusted_until(look(RIGHT_MS, Others::Most));
+        assert_eq!(clock.trusted_until(later(2_000)), Some(RIGHT_MS + 2_000 + CLOCK_SKEW_MS_MAX));
     }
 }

@@ -11,6 +11,7 @@
 //! 2. The node writes `next_record` whenever `is_due`, and at least once a second. It calls `on_stored` when that is durable.
 //! 3. Both ends of a new link send `introduction`, and `check` the other's. They then call `meet`, and wait until `has_stored`.
 //! 4. Nodes send each other `testimony` now and then, and `hear` it. So a witness need not answer itself.
+//! 5. A refused node heals on an empty folder (I4). The member that has that decided calls `retire` for the node's earlier folders.
 //!
 //! The chain vouches only for the record. So the record vouches for the rest of the folder: the owner of each log calls `note_log` while
 //! it runs, and `lacks_records` before it uses the log again.
@@ -34,6 +35,8 @@ const LOGS_MAX: usize = CORES_MAX + VNODES_DEFAULT as usize;
 pub const RECORD_BYTES_MAX: usize = 7 * 8 + (CHAIN_MAX + LOGS_MAX) * 16 + FOLDERS_MAX * 48;
 /// The name of a folder that had data before it had a chain. It may be a copy of any folder of its node.
 const ANY_FOLDER: u64 = 0;
+/// No chain has this moment.
+const RETIRED: Moment = Moment { position: u64::MAX, name: 0 };
 
 /// A node at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,7 +176,7 @@ pub struct Start {
 /// The folder lacks a life of its node, or the end of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetBack {
-    /// The node may have used links on this folder before a witness answered.
+    /// The node may have voted on this folder before a witness answered.
     pub may_have_voted: bool,
 }
 
@@ -187,7 +190,7 @@ pub struct Standing {
     stored: Option<Record>,
     /// The last one that was given out for writing.
     written: Option<Record>,
-    has_linked: bool,
+    may_have_voted: bool,
     set_back: Option<SetBack>,
 }
 
@@ -209,10 +212,10 @@ impl Standing {
         }
         record.chain.push_back(Moment { position: record.position, name: start.name });
         let set_back = record.is_refused.then_some(SetBack { may_have_voted: false });
-        Standing { node: start.node, planted: start.planted, record, stored: None, written: None, has_linked: false, set_back }
+        Standing { node: start.node, planted: start.planted, record, stored: None, written: None, may_have_voted: false, set_back }
     }
 
-    /// Once this is set, the node must end, and never starts on this folder again.
+    /// Once this is set, the node must end, and never serves from this folder again.
     pub fn set_back(&self) -> Option<SetBack> {
         self.set_back
     }
@@ -287,7 +290,7 @@ impl Standing {
             (life.name != moment.name || moment.position > *position).then_some(later < chain.len())
         });
         if let Some(has_run_before) = lacking {
-            self.set_back.get_or_insert(SetBack { may_have_voted: has_run_before || self.has_linked });
+            self.set_back.get_or_insert(SetBack { may_have_voted: has_run_before || self.may_have_voted });
             self.record.is_refused = true;
         }
         self.set_back.is_none()
@@ -306,13 +309,28 @@ impl Standing {
             it.heard = Moment::default();
         }
         it.met = if it.met.name == life.moment.name { it.met.max(life.moment) } else { life.moment };
-        self.has_linked = true;
+        self.may_have_voted = true;
         true
     }
 
     /// Whether a link with this life may be used.
     pub fn has_stored(&self, life: &Life) -> bool {
         self.set_back.is_none() && self.stored.as_ref().is_some_and(|stored| stored.has_met(life))
+    }
+
+    /// The node serves, and has a quorum without any link.
+    pub fn vote_alone(&mut self) {
+        self.may_have_voted = true;
+    }
+
+    /// The folders that another node is known to have had.
+    pub fn folders_of(&self, node: u64) -> Vec<u64> {
+        self.record.others.range((node, 0)..=(node, u64::MAX)).map(|((_, folder), _)| *folder).collect()
+    }
+
+    /// From now on the node is refused on these folders, even on their newest copies: it acknowledges writes on another one.
+    pub fn retire(&mut self, node: u64, folders: &[u64]) {
+        self.record.others.extend(folders.iter().map(|folder| ((node, *folder), Witnessed { met: RETIRED, heard: Moment::default() })));
     }
 
     /// Takes in another node's testimony.

@@ -28,6 +28,7 @@ pub mod plan;
 pub mod racks;
 #[cfg(test)]
 mod remedy_tests;
+mod renewal;
 pub mod settings;
 pub mod takeover;
 #[cfg(test)]
@@ -118,6 +119,10 @@ pub enum Change {
     Weight {
         node: u64,
         weight: u32,
+    },
+    /// The node may lack what it has acknowledged. It owns nothing any more, and takes all of it over again (`renewal`).
+    Renew {
+        node: u64,
     },
     /// Other racks, or other weights of several nodes, at once.
     Seat(Vec<Seating>),
@@ -247,6 +252,10 @@ pub enum Refused {
     OnlyCopyDown {
         node: u64,
     },
+    /// The other owners of a vnode are not sure to have all that this node has acknowledged.
+    TooFewCopies {
+        id: u64,
+    },
     TooManyNodes,
     Node {
         why: &'static str,
@@ -285,6 +294,7 @@ impl std::fmt::Display for Refused {
                 "node {node} is down, and has the only copy of keys in namespaces of 1 replica: start it, replace it, or remove those \
                  namespaces first"
             ),
+            Refused::TooFewCopies { id } => write!(f, "some vnodes of node {id} have neither three nor five owners"),
             Refused::TooManyNodes => write!(f, "a cluster has at most {NODES_MAX} nodes"),
             Refused::Node { why } | Refused::GroupSize { why } => f.write_str(why),
         }
@@ -414,7 +424,8 @@ impl Topology {
             replicas.owners.iter().copied().any(is_me) || is_coming()
         };
         let had_part = |vnode, rf| self.epoch > 0 && vnode < self.vnodes() && has(vnode, rf);
-        let factors = if self.epoch > 0 { self } else { newer }.factors();
+        // The first owner is one of the first three. It changes without a move when a node is renewed.
+        let factors = if self.epoch > 0 { self } else { newer }.factors().filter(|rf| *rf > 1);
         let is_strange = |vnode: u32| factors.clone().any(|rf| newer.owns(me, vnode, rf) && !had_part(vnode, rf));
         (founded_it && !said_yes) || (0..newer.vnodes()).any(is_strange)
     }
@@ -547,6 +558,7 @@ impl Topology {
             Change::MoveDone { vnodes } => next.flip(vnodes).and_then(|()| next.end_resize())?,
             Change::Raise { version } => next.raise(*version)?,
             Change::Relocate { node, native, gossip, cores } => next.relocate(*node, (native, gossip), *cores)?,
+            Change::Renew { node } => next.renew(*node)?,
             Change::Found if self.is_founded() => return Err(Refused::Founded),
             Change::Found => {}
             Change::Cancel | Change::CancelKeepingNewcomer if self.pending.is_empty() => return Err(Refused::NothingPending),

@@ -302,6 +302,13 @@ pub fn machine_marks() -> String {
     addresses.into_iter().chain([read(Path::new("/proc/sys/kernel/hostname"))]).collect()
 }
 
+/// Replaces this process by a new start of its program, with the same arguments and the same process id. It returns only if that fails.
+pub fn start_again() -> io::Error {
+    use std::os::unix::process::CommandExt;
+    std::env::current_exe()
+        .map_or_else(|error| error, |program| std::process::Command::new(program).args(std::env::args_os().skip(1)).exec())
+}
+
 /// Gives a file another name.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)

@@ -11,6 +11,7 @@ use ringkv_io::disk::folder::{HeldFolder, Purpose, Watch, hold};
 use ringkv_io::disk::private::make_private;
 use ringkv_io::{disk::trouble, host};
 use ringkv_peers::bridge::group_in;
+use ringkv_quorum::metadata::folder::SET_BACK;
 use ringkv_runtime::node::{PARTIAL_SNAPSHOT, SNAPSHOTS_FOLDER};
 use ringkv_runtime::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,14 @@ pub(super) fn tell_of_redis_files(plan: &Plan, warn: &dyn Fn(&str)) {
             "{path} is data of Redis, which this node neither loads nor updates. `ringkv import {path}` loads it, and `ringkv export FILE` \
              writes a current RDB file. Move it out of the data folder afterwards{about_save}"
         ));
+    }
+}
+
+/// Reminds the operator of data that the node has set aside to heal.
+pub(super) fn tell_of_old_data(plan: &Plan, warn: &dyn Fn(&str)) {
+    for name in names(&plan.data).unwrap_or_default().iter().filter(|name| name.starts_with(SET_BACK)) {
+        let path = in_shell(&plan.data.join(name).to_string_lossy());
+        warn(&format!("{path} has this node's data from before it healed. Remove it once `ringkv cluster status` shows no move"));
     }
 }
 

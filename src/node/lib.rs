@@ -42,6 +42,8 @@ use health_log::HealthLog;
 use resident::Resident;
 use ringkv_base::credential;
 use ringkv_base::limits::BEGUN_IS_OVER_MS;
+use ringkv_cluster::topology::words;
+use ringkv_config::in_shell;
 use ringkv_config::{self as config, Config, exit};
 use ringkv_control::{self as control, ControlConfig, ControlHandle, IDLE_MAX};
 use ringkv_databases::Replicas;
@@ -93,11 +95,13 @@ struct Failure {
     code: i32,
     /// Another core's failure is the cause.
     follows: bool,
+    /// The process is to start again.
+    restarts: bool,
 }
 
 impl Failure {
     fn new(code: i32, text: impl Into<String>) -> Failure {
-        Failure { text: text.into(), code, follows: false }
+        Failure { text: text.into(), code, follows: false, restarts: false }
     }
 }
 
@@ -110,18 +114,19 @@ impl From<StartFailure> for Failure {
             StartFailure::Engine(EngineError::Corrupt { .. } | EngineError::Lost(_) | EngineError::Unsupported { .. }) => {
                 exit::DATA_DAMAGED
             }
-            StartFailure::Contradiction(_) => exit::CONFIG,
+            StartFailure::Contradiction(_) | StartFailure::NeedsOrder { .. } => exit::CONFIG,
             StartFailure::Engine(_) | StartFailure::Listen(..) | StartFailure::ListenUnix(..) | StartFailure::NoRoom { .. } => exit::FAILED,
-            StartFailure::Other(_) | StartFailure::Stopped => exit::FAILED,
+            StartFailure::Heals(_) | StartFailure::HealsLater(_) | StartFailure::Other(_) | StartFailure::Stopped => exit::FAILED,
         };
         let text = match &failure {
             StartFailure::Listen(address, error) if error.kind() == ErrorKind::AddrNotAvailable => {
                 format!("cannot listen on {address}: this machine does not have that address; --host names one that it has")
             }
             StartFailure::Listen(address, error) => format!("cannot listen on {address} ({error}); --port moves it"),
+            StartFailure::NeedsOrder { node, order } => words::needs_order(*node, &in_shell(&order.to_string_lossy())),
             other => other.explain(),
         };
-        Failure { text, code, follows: matches!(failure, StartFailure::Other(_)) }
+        Failure { text, code, follows: matches!(failure, StartFailure::Other(_)), restarts: matches!(failure, StartFailure::Heals(_)) }
     }
 }
 
@@ -131,6 +136,9 @@ pub fn serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> i32 {
         Ok(code) => code,
         Err(failure) => {
             warn(&failure.text);
+            if failure.restarts {
+                warn(&format!("the program cannot start itself again: {}", host::start_again()));
+            }
             failure.code
         }
     }
@@ -174,6 +182,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let plan = Arc::new(plan(config, (secret, password, guard.users.clone()), membership.as_ref(), tell.clone()));
     plan.registry.about.get_or_init(|| about::lines(config, backend));
     folder::tell_of_redis_files(&plan, warn);
+    folder::tell_of_old_data(&plan, warn);
     folder::look_after(held, plan.clone(), tell.clone()).map_err(|error| os("a thread", error))?;
     let (mut threads, replicas) = (Vec::new(), databases::replicas(config));
     for (core, ends) in mailbox::mesh(config.cores.len()).into_iter().enumerate() {
@@ -410,6 +419,13 @@ struct Watched<'a> {
     figures: OnceCell<Arc<Figures>>,
 }
 
+/// A node that was set back starts again in this process, and systemd must not end that.
+fn announce_stop(plan: &Plan, service: &mut Service) {
+    if plan.cluster.as_ref().is_none_or(|cluster| cluster.standing.lock().set_back().is_none()) {
+        service.stopping();
+    }
+}
+
 /// The main thread's work: the ready line, the control core, signals, the end.
 fn watch(
     node: &Watched<'_>,
@@ -422,10 +438,10 @@ fn watch(
     let (plan, cores) = (node.plan, node.config.cores.len());
     let (mut control, mut failure): (Option<ControlHandle>, Option<Failure>) = (None, None);
     let mut said = BTreeSet::new();
-    let (mut ended, mut stopping) = (0, false);
+    let (mut ended, mut stopping, mut is_signalled) = (0, false, false);
     let mut service = Service::of_environment(warn);
     let mut stop = |why: Option<Failure>, failure: &mut Option<Failure>, service: &mut Service| {
-        service.stopping();
+        announce_stop(plan, service);
         // The first reason is the cause, but a core that only heard of it may be the first to say so.
         if failure.as_ref().is_none_or(|known| known.follows) && why.is_some() {
             *failure = why;
@@ -466,6 +482,7 @@ fn watch(
             }
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 if host::wait_for_signal(Some(Duration::ZERO)).is_some() {
+                    is_signalled = true;
                     stop(None, &mut failure, &mut service);
                 }
             }
@@ -475,7 +492,7 @@ fn watch(
     drop(control);
     audit_log.turn(plan, true, warn);
     match (failure, plan.registry.trouble()) {
-        (Some(failure), _) => Err(failure),
+        (Some(failure), _) => Err(Failure { restarts: failure.restarts && !is_signalled, ..failure }),
         (None, Some(trouble)) => Err(Failure::new(exit::SHARD_STOPPED, trouble)),
         (None, None) => Ok(exit::CLEAN),
     }

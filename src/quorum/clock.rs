@@ -35,9 +35,10 @@ impl CoreClock {
     }
 
     fn look_at(&self, now: Mono, wall_ms: WallMs) -> Look {
-        let others = match self.registry.as_ref().map(|registry| registry.clocks()) {
-            Some(Some(bounds)) => Others::Most(bounds),
-            Some(None) if self.ring.node_count() > 1 => Others::Unheard,
+        let others = match self.registry.as_ref().map(|registry| (registry.clocks(), registry.is_one_against_one())) {
+            Some((Some(bounds), true)) => Others::One(bounds),
+            Some((Some(bounds), false)) => Others::Most(bounds),
+            Some((None, _)) if self.ring.node_count() > 1 => Others::Unheard,
             _ => Others::None,
         };
         Look { now, wall_ms, others }

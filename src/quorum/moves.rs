@@ -15,6 +15,7 @@ use crate::metadata::decisions;
 use crate::metadata::decisions::{DECISION_KEY, store_register};
 use crate::metadata::proposer;
 use crate::metadata::proposer::{ANSWER_MAX, Subject, TICK};
+use crate::metadata::renewal;
 use crate::moves::takeovers::{CHASES_MAX, OwnedVnode, place_of};
 use crate::store::refusal_of;
 use ringkv_base::limits::{DEADLINE_MS_MAX, PARTITION_NAMESPACES};
@@ -640,6 +641,7 @@ pub(crate) fn handle_move(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head
             cluster.answer_move(&ticket, &MoveMessage::Taken(taken));
         }
         MoveMessage::Words(words) if cluster.core() == 0 => cluster.carry_out_words(ticket, words),
+        MoveMessage::Renew { node } if cluster.core() == 0 => renewal::answer(cluster, ticket, node),
         _ => cluster.refuse_peer(&ticket, Refusal::NotReplica),
     }
 }

@@ -14,6 +14,7 @@ use ringkv_cluster::repair::forget::FORGET_LAG_MS;
 use ringkv_cluster::standing::SharedStanding;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::takeover::TakenOver;
+use ringkv_cluster::topology::words;
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::SocketAddr;
 use ringkv_io::disk::trouble::at;
@@ -312,6 +313,15 @@ pub enum StartFailure {
     },
     /// What is configured is not what the data folder is made for.
     Contradiction(String),
+    /// An only founder has an empty folder, and this file is not in it (rule I5).
+    NeedsOrder {
+        node: u64,
+        order: PathBuf,
+    },
+    /// The folder was set back, and the node is to start again at once in order to heal (rule I4).
+    Heals(String),
+    /// The same, but something is in the way that may pass.
+    HealsLater(String),
     /// Another core failed first.
     Other(String),
     /// The node was told to stop while it started.
@@ -354,6 +364,8 @@ impl std::fmt::Display for StartFailure {
                  so make room, or start with {before} cores as before"
             ),
             StartFailure::Contradiction(why) | StartFailure::Other(why) => f.write_str(why),
+            StartFailure::Heals(why) | StartFailure::HealsLater(why) => f.write_str(why),
+            StartFailure::NeedsOrder { node, order } => f.write_str(&words::needs_order(*node, &order.to_string_lossy())),
             StartFailure::Stopped => f.write_str("stopped while it started"),
         }
     }

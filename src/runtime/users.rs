@@ -51,7 +51,7 @@ pub struct Known {
 impl Known {
     /// Core 0 has yet to fetch the users of the other nodes.
     pub fn is_behind(&self) -> bool {
-        self.fetches_done < self.fetches_asked
+        self.fetches_done < self.fetches_asked || self.table.is_closed()
     }
 
     /// A user keeps his meter while his limits stay the same.

@@ -38,6 +38,7 @@ use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_peers::{Notice, Peers};
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::Merging;
+use ringkv_quorum::metadata::folder;
 use ringkv_quorum::metadata::namespace_changes;
 use ringkv_quorum::moves::stalls;
 use ringkv_quorum::regions::receive;
@@ -57,6 +58,7 @@ use ringkv_runtime::flow::admit::{Admit, CommandLimits};
 use ringkv_runtime::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
 use ringkv_runtime::namespaces::{Durability, NamespaceTable};
 use ringkv_runtime::node::NodeInfo;
+use ringkv_runtime::plan::ClusterPlan;
 use ringkv_runtime::plan::{Plan, StartFailure};
 use ringkv_runtime::table_key;
 use std::any::Any;
@@ -148,6 +150,10 @@ async fn open_store(io: &Io, plan: &Plan) -> Result<Arc<NodeStore>, EngineError>
 /// Opens this core's part, in step with the others.
 async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Shard>, StartFailure> {
     let others = 1..usize::from(plan.cores);
+    let renewed = match plan.cluster.as_ref().filter(|_| io.core() == 0) {
+        Some(cluster) => Box::pin(folder::prepare(io, &plan.data, cluster)).await?,
+        None => None,
+    };
     let layout = agree_on_layout(io, mailbox, plan).await?;
     let config = EngineConfig { core: io.core() as u16, ..plan.engine.clone() };
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
@@ -174,16 +180,12 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         check_log()?;
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
-        ringkv_quorum::metadata::users::load(&shard.common, plan.cluster.as_ref()).await?;
-        if let Some((cluster, keeper)) = plan.cluster.as_ref().zip(keeper) {
-            let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
-            let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
-            let (topology, register) = decisions::load(&shard.common.io, &shard.common.engine, cluster, whose).await?;
-            keeper.start(&topology, cluster.trusted.as_deref()).await?;
-            let topology = Arc::new(topology);
-            if let Some(cluster) = &shard.cluster {
-                cluster.moves.set_register(register);
-                cluster.load_namespaces_register().await?;
+        let told = plan.cluster.iter().map(|cluster| &cluster.founding).chain(&renewed).max_by_key(|topology| topology.epoch());
+        ringkv_quorum::metadata::users::load(&shard.common, told).await?;
+        if let Some((told, keeper)) = plan.cluster.as_ref().zip(told).zip(keeper) {
+            let topology = Arc::new(load_topology(&shard, told, keeper, layout.identity().node).await?);
+            if renewed.is_some() {
+                folder::end_healing(io, &plan.data).await?;
             }
             others.clone().for_each(|core| mailbox.send(core, Mail::Topology(topology.clone())));
             learn_topology(&shard, &topology);
@@ -212,6 +214,27 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     mailbox.flush();
     open_databases(io, &shard, plan).await?;
     Ok(shard)
+}
+
+/// Core 0 reads what the node knows of its cluster, and checks that it may vote. `drawn` is the id that the folder was made with.
+async fn load_topology(
+    shard: &Shard,
+    (plan, told): (&ClusterPlan, &Topology),
+    mut keeper: standing::Keeper,
+    drawn: u64,
+) -> Result<Topology, StartFailure> {
+    let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
+    let loaded =
+        decisions::load(&shard.common.io, &shard.common.engine, (plan, told), decisions::Whose { drawn, namespaces, version }).await;
+    // An old folder may not fit the topology that was told. If a witness refuses it too, the node heals.
+    keeper.check(loaded.as_ref().map_or(told, |(topology, _)| topology), plan.trusted.as_deref()).await?;
+    let (topology, register) = loaded?;
+    keeper.start();
+    if let Some(cluster) = &shard.cluster {
+        cluster.moves.set_register(register);
+        cluster.load_namespaces_register().await?;
+    }
+    Ok(topology)
 }
 
 async fn open_databases(io: &Io, shard: &Rc<Shard>, plan: &Arc<Plan>) -> Result<(), StartFailure> {

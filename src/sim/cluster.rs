@@ -78,7 +78,7 @@ use crate::databases::{Nodes, REDIS_PORT};
 use crate::faults::ages::{Ages, DAYS, MINUTE_MS};
 use crate::faults::estranged::Estranged;
 use crate::faults::fates::{Fates, any_of, draw_latencies};
-use crate::faults::folders::{Folders, SET_BACK};
+use crate::faults::folders::{Folders, SET_BACK, order_founding};
 use crate::faults::off_clocks::{OffClock, Wrong};
 use crate::node::{self, Life};
 use ringkv_base::limits::{CLUSTER_VERSION, RF_DEFAULT, RF_MAX, cluster_version};
@@ -208,10 +208,8 @@ pub(super) struct Node {
     pub life: Option<Life>,
     /// How many disks it has lost; it has voted on the first.
     pub disks_lost: u32,
-    /// Its folder was set back to an older copy.
+    /// Its folder was set back to an older copy, and it has not healed yet.
     pub is_set_back: bool,
-    /// By the topology in that copy, it needs no other node for a quorum.
-    pub is_own_quorum: bool,
     /// Bits have flipped on its disk, and may not be mended yet. It is scrubbed then.
     pub rotten_until: Option<Mono>,
     pub has_rotted: bool,
@@ -238,7 +236,6 @@ impl Node {
             life: None,
             disks_lost: 0,
             is_set_back: false,
-            is_own_quorum: false,
             rotten_until: None,
             has_rotted: false,
             back_at: None,
@@ -310,6 +307,7 @@ pub(super) struct Run {
     pub(super) cuts: Vec<Cut>,
     pub(super) estranged: Option<Estranged>,
     pub(super) folders: Folders,
+    has_ordered_founding: bool,
     pub(super) late: Late,
     pub(super) pace: Pace,
     pub(super) fates: Fates,
@@ -479,6 +477,7 @@ impl Run {
             cuts: Vec::new(),
             estranged: None,
             folders: Folders::default(),
+            has_ordered_founding: false,
             late,
             pace,
             fates,
@@ -563,6 +562,9 @@ impl Run {
             let step = Duration::from_millis(self.prng.between(2, 40));
             self.world.run_for(step);
             self.turn(self.databases.is_some() && self.world.now().since(quiet_since) > RESPITE_AFTER);
+            if self.has_met_the_limit() {
+                return self.check_alarm();
+            }
             let before = self.world.now();
             self.age();
             quiet_since = quiet_since.plus(self.world.now().since(before));
@@ -583,7 +585,11 @@ impl Run {
         if shared.at_work.get() > 0 {
             return self.fail("clients are still waiting long after the faults ended");
         }
-        if let Err(why) = self.await_moves().and_then(|()| self.await_version()).and_then(|()| judge(self)) {
+        let moved = self.await_moves();
+        if self.has_met_the_limit() {
+            return self.check_alarm();
+        }
+        if let Err(why) = moved.and_then(|()| self.await_version()).and_then(|()| judge(self)) {
             return self.fail(why);
         }
         let said = std::mem::take(&mut *self.said.lock().unwrap_or_else(PoisonError::into_inner));
@@ -657,14 +663,18 @@ impl Run {
         if !self.may_start(node) {
             return;
         }
-        self.hide_own_quorum(node);
         let plan = self.plan(node);
         let engine = self.replica_engine().unwrap_or_else(|| plan.engine.clone());
         let replicas = Replicas::alike(
             &plan,
             EngineConfig { forget_after_ms: Some(10_000), reclaim_after_ms: ringkv_base::limits::RECLAIM_AFTER_MS, ..engine },
         );
-        let life = Life::start(&self.world, self.nodes[node].machine, plan, |io, ends, plan| run_core(io, ends, plan, replicas.clone()));
+        // The operator gives the order to found once, with the first start of all.
+        let is_ordered = self.founding.nodes().len() == 1 && node == 0 && !std::mem::replace(&mut self.has_ordered_founding, true);
+        let life = Life::start(&self.world, self.nodes[node].machine, plan, |io, ends, plan| {
+            let run = run_core(io.clone(), ends, plan.clone(), replicas.clone());
+            if is_ordered && io.core() == 0 { Box::pin(order_founding(io, plan, run)) } else { run }
+        });
         self.begin_gossip(node, &life.plan);
         self.nodes[node].life = Some(life);
         self.nodes[node].had_errors = false;
@@ -681,6 +691,33 @@ impl Run {
         self.nodes[node].life.as_ref().is_some_and(Life::is_ready)
     }
 
+    /// A node has ended by itself. The operator goes by what it has said.
+    fn judge_end(&mut self, node: usize, why: Option<StartFailure>) {
+        let is_meant = match &why {
+            Some(heals @ (StartFailure::Heals(_) | StartFailure::HealsLater(_))) if self.nodes[node].is_set_back => {
+                return self.let_heal(node, heals);
+            }
+            // A folder may be set back to a time before its first start was complete.
+            Some(StartFailure::Contradiction(_) | StartFailure::NeedsOrder { .. }) => {
+                self.nodes[node].disks_lost > 0 || self.nodes[node].is_set_back
+            }
+            Some(StartFailure::Engine(error)) => error.is_damage() && self.nodes[node].has_rotted,
+            _ => false,
+        };
+        let why = why.map_or_else(|| "no reason".to_owned(), |why| why.to_string());
+        if !is_meant {
+            return self.fail(format!("node {} ended by itself: {why}", node + 1));
+        }
+        self.note(format!("node {} ends, which has lost something: {why}", node + 1));
+        if self.nodes[node].disks_lost > 0 {
+            self.happened(REFUSED);
+        } else if self.nodes[node].is_set_back {
+            self.happened(SET_BACK);
+        }
+        // Its place is another's from now on.
+        (self.nodes[node].is_dead, self.nodes[node].back_at) = (true, None);
+    }
+
     /// Nodes that fell at a disk operation are noticed; those whose time has come are started.
     pub(super) fn look_after_nodes(&mut self) {
         self.look_at_clock();
@@ -695,26 +732,9 @@ impl Run {
                 // Where it is another core that failed, the first says only what that one told it.
                 let mut whys: Vec<_> = self.nodes[node].life.take().iter().flat_map(Life::failures).collect();
                 whys.sort_by_key(|why| matches!(why, StartFailure::Other(_)));
-                let why = whys.into_iter().next();
-                let is_meant = match &why {
-                    // A folder may be set back to a time before its first start was complete.
-                    Some(StartFailure::Contradiction(_)) => self.nodes[node].disks_lost > 0 || self.nodes[node].is_set_back,
-                    Some(StartFailure::Engine(error)) => error.is_damage() && self.nodes[node].has_rotted,
-                    _ => false,
-                };
-                let why = why.map_or_else(|| "no reason".to_owned(), |why| why.to_string());
-                if !is_meant {
-                    return self.fail(format!("node {} ended by itself: {why}", node + 1));
-                }
-                self.note(format!("node {} ends, which has lost something: {why}", node + 1));
-                if self.nodes[node].disks_lost > 0 {
-                    self.happened(REFUSED);
-                } else if self.nodes[node].is_set_back {
-                    self.happened(SET_BACK);
-                }
-                // Its place is another's from now on.
-                (self.nodes[node].is_dead, self.nodes[node].back_at) = (true, None);
+                self.judge_end(node, whys.into_iter().next());
             }
+            self.look_at_healing(node);
             if self.nodes[node].sick_until.is_some_and(|until| until <= now) {
                 self.cure(node);
             }
@@ -729,7 +749,7 @@ impl Run {
                 self.fell(node);
             }
             self.look_at_rot(node);
-            if self.nodes[node].back_at.is_some_and(|at| at <= now) && self.may_trust_clocks(node) {
+            if self.nodes[node].back_at.is_some_and(|at| at <= now) {
                 self.note(format!("node {} starts", node + 1));
                 self.start(node);
             }
@@ -775,7 +795,7 @@ impl Run {
         self.estranged = None;
         self.set_clock_right();
         self.off_clock = None;
-        self.folders = Folders::default();
+        self.folders.end();
         for cut in std::mem::take(&mut self.cuts) {
             self.world.heal(self.nodes[cut.from].machine, self.nodes[cut.to].machine);
         }
@@ -793,9 +813,9 @@ impl Run {
                 self.start(node);
             }
         }
-        // Who is held for alive elsewhere starts once it is missed there.
+        // Who is held for alive elsewhere starts once it is missed there. A node that heals starts twice, or waits for the operator.
         let until = self.world.now().plus(STUCK);
-        while self.nodes.iter().any(|node| node.back_at.is_some()) && self.world.now() < until {
+        while self.nodes.iter().any(|node| node.back_at.is_some() && !node.is_set_back) && self.world.now() < until {
             self.world.run_for(Duration::from_millis(50));
             self.look_after_nodes();
         }
@@ -803,7 +823,8 @@ impl Run {
             // A node ends at its start if its own metadata has rotted, or its folder was set back. That is judged as at any other time.
             self.look_after_nodes();
         }
-        if !self.await_ready() {
+        if !self.await_ready() && self.nodes.iter().any(|node| !node.is_set_back && node.life.as_ref().is_some_and(|life| !life.is_ready()))
+        {
             self.fail("a node does not start after the faults");
         }
         if self.nodes.iter().any(|node| node.is_set_back && node.life.is_some()) {

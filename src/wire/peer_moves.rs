@@ -40,6 +40,7 @@ pub mod kind {
     pub const ASK_MARKS: u16 = 0x0132;
     pub const ASK_TAKEN: u16 = 0x0133;
     pub const WORDS: u16 = 0x0134;
+    pub const RENEW: u16 = 0x0135;
     pub const PROMISED: u16 = 0x8130;
     pub const ACCEPTED: u16 = 0x8131;
     pub const OUTBID: u16 = 0x8132;
@@ -50,6 +51,9 @@ pub mod kind {
     pub const TAKEN: u16 = 0x8137;
     pub const DONE: u16 = 0x8138;
     pub const NOT_DONE: u16 = 0x8139;
+    pub const RENEWED: u16 = 0x813A;
+    pub const RENEW_LATER: u16 = 0x813B;
+    pub const RENEW_NEVER: u16 = 0x813C;
 }
 
 /// The largest topology that is decided: some times what the largest cluster's takes.
@@ -142,7 +146,8 @@ pub struct Part {
 pub struct MarksOf {
     pub part: Part,
     pub namespaces: Vec<MarksIn>,
-    /// A digest of the links to other regions that it knows, or 0. On the wire it is the fence of a last row, that of the system's namespace.
+    /// A digest of the links to other regions that it knows, or 0. It travels as the fence of a last row, that of the system's
+    /// namespace.
     pub links: u128,
 }
 
@@ -173,11 +178,30 @@ pub enum MoveMessage {
     Words(String),
     /// What came of it; Err: why it was not done.
     Said(Result<String, String>),
+    /// To core 0 of a member, from `STANDING_VERSION` on: the folder of this node was set back, so it is to own its vnodes anew (I4).
+    Renew {
+        node: u64,
+    },
+    Renewal(Renewal),
+}
+
+/// The answer to `MoveMessage::Renew`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Renewal {
+    /// The encoded topology in which the node owns nothing.
+    Decided(Vec<u8>),
+    /// An obstacle that may pass.
+    Later(String),
+    /// Only an operator can help.
+    Never(String),
 }
 
 impl MoveMessage {
     pub fn is_question(&self) -> bool {
-        matches!(self, MoveMessage::Decide(_) | MoveMessage::AskMarks(_) | MoveMessage::AskTaken | MoveMessage::Words(_))
+        matches!(
+            self,
+            MoveMessage::Decide(_) | MoveMessage::AskMarks(_) | MoveMessage::AskTaken | MoveMessage::Words(_) | MoveMessage::Renew { .. }
+        )
     }
 }
 
@@ -242,6 +266,19 @@ pub fn encode_body(out: &mut Vec<u8>, head: Head, message: &MoveMessage) -> u16 
             let (Ok(text) | Err(text)) = said;
             put_bytes(out, text.as_bytes());
             if said.is_ok() { kind::DONE } else { kind::NOT_DONE }
+        }
+        MoveMessage::Renew { node } => {
+            out.extend_from_slice(&node.to_le_bytes());
+            kind::RENEW
+        }
+        MoveMessage::Renewal(renewal) => {
+            let (kind, bytes) = match renewal {
+                Renewal::Decided(topology) => (kind::RENEWED, &topology[..]),
+                Renewal::Later(why) => (kind::RENEW_LATER, why.as_bytes()),
+                Renewal::Never(why) => (kind::RENEW_NEVER, why.as_bytes()),
+            };
+            put_bytes(out, bytes);
+            kind
         }
     }
 }
@@ -339,6 +376,10 @@ pub fn decode_body(kind: u16, bytes: &[u8]) -> Result<(Head, MoveMessage), WireE
             kind::WORDS => MoveMessage::Words(body.text()?),
             kind::DONE => MoveMessage::Said(Ok(body.text()?)),
             kind::NOT_DONE => MoveMessage::Said(Err(body.text()?)),
+            kind::RENEW => MoveMessage::Renew { node: body.u64()? },
+            kind::RENEWED => MoveMessage::Renewal(Renewal::Decided(body.topology()?)),
+            kind::RENEW_LATER => MoveMessage::Renewal(Renewal::Later(body.text()?)),
+            kind::RENEW_NEVER => MoveMessage::Renewal(Renewal::Never(body.text()?)),
             _ => return Err(WireError { code: ErrorCode::UnknownKind, what: "no such kind of message between nodes" }),
         })
     })
@@ -431,6 +472,10 @@ pub fn examples() -> Vec<MoveMessage> {
         MoveMessage::Words("leave 3".to_owned()),
         MoveMessage::Said(Ok("done".to_owned())),
         MoveMessage::Said(Err("there is no node 3".to_owned())),
+        MoveMessage::Renew { node: 3 },
+        MoveMessage::Renewal(Renewal::Decided(vec![1, 2])),
+        MoveMessage::Renewal(Renewal::Later("node 2 is down".to_owned())),
+        MoveMessage::Renewal(Renewal::Never("there is no node 3".to_owned())),
     ]);
     all
 }

@@ -5,8 +5,7 @@
 //! are kept against this process's monotonic clock, which nobody can set. So a step of this node's wall clock shows at once, and not only
 //! with the next answer.
 //!
-//! A node that has heard only one other since its start, or for ten minutes, takes that one's clock for right, unless they are over 10 s
-//! apart and a link has confirmed its own. The clock of a node that was removed does not count.
+//! `crate::clock` says what follows from them. The clock of a node that was removed does not count.
 
 use super::Now;
 use ringkv_base::limits::GOSSIP_CLOCK_MS_MAX;

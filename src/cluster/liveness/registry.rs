@@ -11,6 +11,7 @@ use crate::gossip::wire::Newest;
 use crate::topology::words;
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -135,6 +136,8 @@ pub struct MemberRegistry {
     /// Where most other clocks stand (`majority`), for every write to look at; `least` above `most`: not known yet.
     clock_least: AtomicI64,
     clock_most: AtomicI64,
+    /// Those bounds are of one clock, and nothing has confirmed this node's own.
+    is_one_clock: AtomicBool,
     readings: Mutex<Readings>,
     wake: Box<dyn Fn() + Send + Sync>,
 }
@@ -152,6 +155,7 @@ impl MemberRegistry {
             homes: Mutex::default(),
             clock_least: AtomicI64::new(i64::MAX),
             clock_most: AtomicI64::new(i64::MIN),
+            is_one_clock: AtomicBool::new(true),
             readings: Mutex::default(),
             wake,
         }
@@ -248,6 +252,13 @@ impl MemberRegistry {
         // Who reads one of the two anew and the other not judges by bounds that both were true a moment ago.
         self.clock_least.store(bounds.least, Ordering::Relaxed);
         self.clock_most.store(bounds.most, Ordering::Relaxed);
+        self.is_one_clock.store(readings.counted().count() < 2 && readings.accepted.is_none(), Ordering::Relaxed);
+    }
+
+    /// If `clocks` and this node's own differ, nothing tells which is right.
+    #[inline]
+    pub fn is_one_against_one(&self) -> bool {
+        self.is_one_clock.load(Ordering::Relaxed)
     }
 
     /// Where most other clocks stand; None before any is known.

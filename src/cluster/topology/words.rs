@@ -372,10 +372,17 @@ pub fn is_set_back(node: u64, may_have_voted: bool) -> String {
     let alarm = " The node has run on it before a witness answered, so clients may have missed those writes, and they may be lost.";
     format!(
         "node-id {node}: the data folder is not the newest of this node, but a copy of it or set back to one: it may lack what the node \
-         has acknowledged since.{} Bring the newest folder back; where it is lost, start an empty folder under another id with --join and \
-         --standby, and say: ringkv cluster replace {node} NEW. Where all nodes of the cluster are set back to such copies, start each \
-         with --restored",
+         has acknowledged since.{}",
         if may_have_voted { alarm } else { "" }
+    )
+}
+
+/// What follows that sentence if the node cannot heal (rule I4).
+pub fn cannot_heal(node: u64, why: &str) -> String {
+    format!(
+        "It cannot fetch its data anew: {why}. Bring the newest folder back; where it is lost, start an empty folder under another id with \
+         --join and --standby, and say: ringkv cluster replace {node} NEW. Where all nodes of the cluster are set back to such copies, \
+         start each with --restored"
     )
 }
 
@@ -400,6 +407,15 @@ pub fn runs_already(node: u64, at: &dyn std::fmt::Display) -> String {
 pub fn clock_off(lead_ms: i64) -> String {
     let (way, so) = if lead_ms > 0 { ("ahead of", "; it takes no writes until then") } else { ("behind", "") };
     format!("this node's clock is {} {way} those of most other nodes: set it, as with chrony{so}", seconds(lead_ms))
+}
+
+/// The node hears only one other, and their clocks differ.
+pub(crate) fn clock_disputed(lead_ms: i64) -> String {
+    let way = if lead_ms > 0 { "ahead of" } else { "behind" };
+    let off = seconds(lead_ms);
+    format!(
+        "this node's clock is {off} {way} that of the only node it hears: set the wrong one, as with chrony; it takes no writes until then"
+    )
 }
 
 /// The same, of a node that another one tells about.

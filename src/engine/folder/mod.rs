@@ -5,4 +5,5 @@ pub(crate) mod moving;
 #[cfg(test)]
 mod moving_tests;
 pub mod recover;
+pub mod set_aside;
 pub(crate) mod snapshot;

@@ -101,7 +101,7 @@ pub fn remove_all<'a>(io: &'a Io, path: &'a Path) -> Boxed<'a, Result<(), Engine
 }
 
 /// The generation of a shard's folder.
-fn generation_of(name: &str) -> Option<u64> {
+pub(super) fn generation_of(name: &str) -> Option<u64> {
     name.strip_prefix('g')?.split_once("-s")?.0.parse().ok()
 }
 
@@ -509,11 +509,11 @@ pub(crate) fn shard_name(generation: u64, core: u16) -> String {
     format!("g{generation}-s{core}")
 }
 
-fn shard_dir(data: &Path, generation: u64, core: u16) -> PathBuf {
+pub(super) fn shard_dir(data: &Path, generation: u64, core: u16) -> PathBuf {
     data.join(shard_name(generation, core))
 }
 
-async fn read_layout(io: &Io, data: &Path) -> Result<Layout, EngineError> {
+pub(super) async fn read_layout(io: &Io, data: &Path) -> Result<Layout, EngineError> {
     let path = data.join(LAYOUT);
     let name = path.display().to_string();
     parse_layout(&read_file(io, &path).await?).map_err(|bad| match bad {
@@ -522,7 +522,7 @@ async fn read_layout(io: &Io, data: &Path) -> Result<Layout, EngineError> {
     })
 }
 
-async fn write_layout(io: &Io, data: &Path, layout: &Layout) -> Result<(), EngineError> {
+pub(super) async fn write_layout(io: &Io, data: &Path, layout: &Layout) -> Result<(), EngineError> {
     let (new, bytes) = (data.join(LAYOUT_NEW), layout_block(layout));
     // An attempt that found no room leaves it.
     match io.remove(&new).await {

@@ -6,23 +6,20 @@
 
 use super::join::{self, ask};
 use super::restored::StartKey;
+use super::run_briefly;
 use super::{ClusterConfig, Settled, layout_of, make_folder};
 use crate::Failure;
 use ringkv_base::limits::CLUSTER_VERSION;
 use ringkv_cluster::topology::founding::{self, founding_id};
 use ringkv_cluster::topology::words;
 use ringkv_cluster::topology::{NodeSpec, Topology};
-use ringkv_config::{Config, Founder, exit, in_shell};
+use ringkv_config::{Config, Founder, exit};
 use ringkv_control::gossip::to_address;
 use ringkv_engine::format::Identity;
 use ringkv_engine::format::layout::Layout;
-use ringkv_io::disk::trouble::explain_at;
+use ringkv_io::SocketAddr;
 use ringkv_io::driver::Backend;
-use ringkv_io::{SocketAddr, host};
-use std::io::ErrorKind;
-
-/// The file in an empty data folder that orders an only founder to begin a cluster (rule I5).
-const ORDER: &str = "FOUND";
+use ringkv_quorum::metadata::folder::take_order;
 
 /// Who this node is, and what it begins with.
 pub(super) fn settle(
@@ -76,23 +73,14 @@ pub(super) fn settle(
         )),
         _ => {
             cluster.may_found(config.native).map_err(refuse)?;
-            if cluster.founders.len() == 1 {
-                take_order(config, identity.node)?;
-            }
-            make_folder(config, identity, vnodes, backend)?;
             let founding = founding_topology(config, cluster, identity.cluster, vnodes)?;
+            let (data, listed) = (config.data.clone(), founding.clone());
+            run_briefly(backend, |io| async move { take_order(&io, &data, &listed, identity.node).await })?
+                .map_err(|why| why.about(&config.data))?;
+            make_folder(config, identity, vnodes, backend)?;
             Ok(Settled { identity, vnodes, founding, alone: None, asks_in: false })
         }
     }
-}
-
-/// An only founder cannot tell a new cluster from a lost disk, and has nobody to ask. So its operator says it, by a file that counts once.
-fn take_order(config: &Config, node: u64) -> Result<(), Failure> {
-    let order = config.data.join(ORDER);
-    host::remove_file(&order).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => Failure::new(exit::CONFIG, words::needs_order(node, &in_shell(&order.to_string_lossy()))),
-        _ => Failure::new(exit::FAILED, explain_at(&order, error)),
-    })
 }
 
 /// What a cluster begins with that grows from the data of a node alone: that node.

@@ -44,6 +44,19 @@ const AVOIDED: &str = "nodes that are down get nothing";
 const ASK_IN_EVERY: Duration = Duration::from_millis(500);
 
 impl Cluster {
+    /// Finds out which nodes answer. Who has just started takes the others for alive, and the dead among them, too.
+    pub(super) async fn try_all(self: &Rc<Cluster>, topology: &Topology) {
+        let others: Vec<u64> = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me).collect();
+        for &node in &others {
+            // One that is down is known to be.
+            let _ = self.link(At { node, core: 0 });
+        }
+        let until = self.io.now().plus(Duration::from_millis(LINK_CONNECT_MS_MAX));
+        while self.io.now() < until && others.iter().any(|node| self.links.is_connecting(*node)) {
+            self.io.sleep(TRIED_EVERY).await;
+        }
+    }
+
     /// What other nodes refused they may take now, and all pairs are compared again.
     pub fn compare_anew(&self) {
         self.repair.forgive();
@@ -87,7 +100,7 @@ async fn say_words(cluster: &Rc<Cluster>, text: &str, deadline: Mono) -> Result<
         Words::Databases => status::databases(cluster, is_json, deadline).await,
         Words::Partitions => Ok(status::partitions(cluster, is_json).await),
         Words::CanStop(stopping) => {
-            try_all(cluster, &topology).await;
+            cluster.try_all(&topology).await;
             can_stop::judge(cluster, &stopping, deadline).await?.show(is_json)
         }
         Words::Topology => {
@@ -121,7 +134,7 @@ async fn say_words(cluster: &Rc<Cluster>, text: &str, deadline: Mono) -> Result<
             ))
         }
         Words::Plan(asked) => {
-            try_all(cluster, &topology).await;
+            cluster.try_all(&topology).await;
             let (change, loses) = around_the_dead(cluster, &topology, change_for(cluster, asked)?)?;
             let proposal = Proposal { cluster: topology.cluster(), vnodes: topology.vnodes(), epoch: topology.epoch(), change };
             let plan = topology.plan(&proposal, RF_DEFAULT).map_err(|refused| refused.to_string())?;
@@ -135,7 +148,7 @@ async fn say_words(cluster: &Rc<Cluster>, text: &str, deadline: Mono) -> Result<
 
 async fn make_change(cluster: &Rc<Cluster>, topology: &Topology, asked: Asked, deadline: Mono) -> Result<String, String> {
     let is_cancel = asked == Asked::Cancel;
-    try_all(cluster, topology).await;
+    cluster.try_all(topology).await;
     let change = if is_cancel { way_to_cancel(cluster, topology).await? } else { change_for(cluster, asked)? };
     let (placed, loses) = around_the_dead(cluster, topology, change.clone())?;
     let rate = if let Change::Rate(work, _) = change { Some(work) } else { None };
@@ -226,19 +239,6 @@ async fn way_to_cancel_join(cluster: &Cluster, newcomer: u64) -> Result<Change, 
         }
     }
     Ok(Change::Cancel)
-}
-
-/// Finds out which nodes answer. Who has just started takes the others for alive, and the dead among them, too.
-async fn try_all(cluster: &Rc<Cluster>, topology: &Topology) {
-    let others: Vec<u64> = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me).collect();
-    for &node in &others {
-        // One that is down is known to be.
-        let _ = cluster.link(At { node, core: 0 });
-    }
-    let until = cluster.io.now().plus(Duration::from_millis(LINK_CONNECT_MS_MAX));
-    while cluster.io.now() < until && others.iter().any(|node| cluster.links.is_connecting(*node)) {
-        cluster.io.sleep(TRIED_EVERY).await;
-    }
 }
 
 /// Goes on without nodes that never come back. Nobody but this node decides it, so all others must be there, and these must not.

@@ -59,13 +59,18 @@ fn corrupt(what: &str, error: &dyn std::fmt::Display) -> EngineError {
 /// # Errors
 /// Of the disk; `Corrupt` where what is stored is no topology or no register; `Contradiction` where there is no topology at all, or one
 /// that says that the node has lost what it had.
-pub async fn load(io: &Io, engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>) -> Result<(Topology, Register), StartFailure> {
+pub async fn load(
+    io: &Io,
+    engine: &Engine,
+    (plan, told): (&ClusterPlan, &Topology),
+    whose: Whose<'_>,
+) -> Result<(Topology, Register), StartFailure> {
     let now_ms = io.wall_ms();
     let register = load_register(engine, DECISION_KEY, now_ms).await?;
     if whose.drawn != plan.node {
         check_name(engine, plan, &whose, now_ms).await?;
     }
-    let (told, stored) = (&plan.founding, engine.read_value(key_of(TOPOLOGY_KEY), now_ms).await?);
+    let stored = engine.read_value(key_of(TOPOLOGY_KEY), now_ms).await?;
     let decode = |bytes: &[u8]| topology_codec::decode(bytes).map_err(|error| corrupt("the topology", &error));
     let stored = stored.map(|value| decode(&value.bytes)).transpose()?;
     let before = stored.unwrap_or_else(|| Topology::unknown(told.cluster(), told.vnodes()));

@@ -1,6 +1,9 @@
-//! Core 0 keeps the node's `Standing` in the file `STANDING`, tells other nodes what it has witnessed, and ends a node that was set back.
+//! Core 0 keeps the node's `Standing` in the file `STANDING`, and tells other nodes what it has witnessed. It begins to heal a node that
+//! was set back.
 
+use super::folder::store_renewal;
 use super::reach::Reach;
+use super::visit::{VISIT_MAX, ask_renewal};
 use crate::cluster::Cluster;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
@@ -18,7 +21,8 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::plan::StartFailure;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer::Message;
-use std::path::Path;
+use ringkv_wire::peer_moves::Renewal;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,10 +36,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// How long a witness may take to answer, and a refused node to store that.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long a start tries to have its renewal decided.
+const RENEWAL_MAX: Duration = Duration::from_secs(2);
 
-/// Call `open` before anything else is stored, and `start` before any link is wanted.
+/// Call `open` before anything else is stored, and then `check` and `start`, before any link is wanted.
 pub struct Keeper {
     cluster: Rc<Cluster>,
+    data: PathBuf,
     file: InPlace,
 }
 
@@ -43,15 +50,14 @@ impl Keeper {
     /// Begins a life of the data folder.
     ///
     /// # Errors
-    /// The folder was refused before; damage; of the disk, unless it is only full.
+    /// Damage; of the disk, unless it is only full.
     pub fn open<'a>(cluster: &'a Rc<Cluster>, data: &'a Path, generation: u64) -> Boxed<'a, Result<Keeper, StartFailure>> {
         Box::pin(async move {
             let (file, stored) = read(&cluster.io, data).await?;
             let (name, restores, is_empty) = (cluster.io.random_u64(), cluster.key.restores(), cluster.engine.last() == 0);
             *cluster.standing.lock() =
                 Standing::begin(stored, Start { node: cluster.me, name, restores, generation, is_empty, planted: cluster.planted });
-            let mut keeper = Keeper { cluster: cluster.clone(), file };
-            keeper.refusal()?;
+            let mut keeper = Keeper { cluster: cluster.clone(), data: data.to_owned(), file };
             match keeper.store().await {
                 Err(error) if !error.is_disk_full() => Err(error.into()),
                 _ => Ok(keeper),
@@ -59,31 +65,59 @@ impl Keeper {
         })
     }
 
-    /// Asks all members for what they have witnessed, and then keeps the record. Each link has that check too. But the first link might be
-    /// to a node that knows nothing, and this node would vote until the next one.
+    /// Asks all members for what they have witnessed. Each link has that check too. But the first link might be to a node that knows
+    /// nothing, and this node would vote until the next one.
     ///
     /// # Errors
-    /// The folder was set back.
-    pub fn start<'a>(mut self, topology: &'a Topology, trusted: Option<&'a [SocketAddr]>) -> Boxed<'a, Result<(), StartFailure>> {
+    /// The folder was set back. The error says whether the node heals.
+    pub fn check<'a>(&'a mut self, topology: &'a Topology, trusted: Option<&'a [SocketAddr]>) -> Boxed<'a, Result<(), StartFailure>> {
         Box::pin(async move {
             let cluster = self.cluster.clone();
             let (io, caller, reach) = (&cluster.io, cluster.caller(), Reach::new(topology, &Members::default(), trusted));
             let others = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me);
-            let asked = others.filter_map(|node| Some(io.within(ANSWER_MAX, ask_witness(io, &caller, reach.address_of(node)?, node))));
-            all(asked.collect()).await;
-            if let Err(refusal) = self.refusal() {
-                // If this fails, the witness refuses the folder again.
-                drop(self.store().await);
-                return Err(refusal);
-            }
-            drop(io.spawn(Class::Foreground, self.keep()));
-            Ok(())
+            let others = Vec::from_iter(others.filter_map(|node| Some((node, reach.address_of(node)?))));
+            all(others.iter().map(|(node, address)| io.within(ANSWER_MAX, ask_witness(io, &caller, *address, *node))).collect()).await;
+            let Some(set_back) = cluster.standing.lock().set_back() else {
+                if topology.has_factor(1) || topology.members().count() == 1 {
+                    cluster.standing.lock().vote_alone();
+                }
+                return Ok(());
+            };
+            // If this fails, the witness refuses the folder again.
+            drop(self.store().await);
+            let members = Vec::from_iter(others.into_iter().map(|(_, address)| address));
+            Err(self.heal(&members, set_back).await)
         })
     }
 
-    fn refusal(&self) -> Result<(), StartFailure> {
-        let set_back = self.cluster.standing.lock().set_back();
-        set_back.map_or(Ok(()), |set_back| Err(failure(&self.cluster, set_back)))
+    /// Rule I4. It asks the members in turn, until one has the renewal decided.
+    async fn heal(&self, members: &[SocketAddr], set_back: SetBack) -> StartFailure {
+        let (cluster, io) = (&self.cluster, &self.cluster.io);
+        let (found, until) = (words::is_set_back(cluster.me, set_back.may_have_voted), io.now().plus(RENEWAL_MAX));
+        let never = |why: &str| StartFailure::Contradiction(format!("{found} {}", words::cannot_heal(cluster.me, why)));
+        let mut obstacle = "no member answers".to_owned();
+        for address in members.iter().cycle().skip(io.random_u64() as usize % members.len().max(1)) {
+            match io.within(VISIT_MAX, ask_renewal(io, *address, &cluster.key, cluster.me)).await {
+                Some(Ok(Renewal::Decided(topology))) => {
+                    let stored = store_renewal(io, &self.data, &topology).await;
+                    return stored.map_or_else(StartFailure::from, |()| StartFailure::Heals(format!("{found} It starts again, empty.")));
+                }
+                Some(Ok(Renewal::Never(why))) => return never(&why),
+                Some(Ok(Renewal::Later(why))) => obstacle = why,
+                Some(Err(_)) | None => {}
+            }
+            if io.now() >= until {
+                let advice = words::cannot_heal(cluster.me, &obstacle);
+                return StartFailure::HealsLater(format!("{found} Each start tries to heal it. {advice}"));
+            }
+            io.sleep(ERROR_PAUSE).await;
+        }
+        never("it knows no other member")
+    }
+
+    /// Keeps the record from now on.
+    pub fn start(self) {
+        drop(self.cluster.io.clone().spawn(Class::Foreground, self.keep()));
     }
 
     async fn store(&mut self) -> Result<(), EngineError> {
@@ -106,7 +140,8 @@ impl Keeper {
         };
         race(self.keep_storing(), is_refused_for_long).await;
         if let Some(set_back) = set_back() {
-            cluster.end_for(failure(&cluster, set_back));
+            let found = words::is_set_back(cluster.me, set_back.may_have_voted);
+            cluster.end_for(StartFailure::Heals(format!("{found} It starts again.")));
         }
     }
 
@@ -122,7 +157,7 @@ impl Keeper {
                         format!("{STANDING} cannot be written, so no node that has restarted gets a link: {}", error.explain())
                     });
                     cluster.io.sleep(ERROR_PAUSE).await;
-                } else if self.refusal().is_err() && !cluster.standing.lock().is_due() {
+                } else if cluster.standing.lock().set_back().is_some() && !cluster.standing.lock().is_due() {
                     return;
                 }
             }
@@ -166,10 +201,6 @@ pub(crate) async fn keep_noting_log(cluster: Rc<Cluster>) {
         cluster.io.tick(POSITION_EVERY).await;
         note_log(&cluster, Log::Core(cluster.io.core() as u16), cluster.engine.durable());
     }
-}
-
-fn failure(cluster: &Cluster, SetBack { may_have_voted }: SetBack) -> StartFailure {
-    StartFailure::Contradiction(words::is_set_back(cluster.me, may_have_voted))
 }
 
 /// Tells some live nodes the lives of all members, beginning with the `turn`th.

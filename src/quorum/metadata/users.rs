@@ -13,13 +13,13 @@ use ringkv_base::checksum::hash64;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::TENANTS_VERSION;
 use ringkv_base::time::Mono;
+use ringkv_cluster::topology::Topology;
 use ringkv_engine::{EngineError, KeyRef};
 use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, host};
 use ringkv_runtime::Common;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_runtime::plan::ClusterPlan;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer::{Message, Refusal};
 use std::rc::Rc;
@@ -35,9 +35,10 @@ const ANSWER_MS_MAX: u32 = 500;
 const FIRST_FETCHES: usize = 8;
 
 /// Reads the stored users. Call it before the topology is stored: a folder without one is that of a new node.
-pub async fn load(common: &Common, plan: Option<&ClusterPlan>) -> Result<(), EngineError> {
+/// `told` is the topology that a node of a cluster begins with.
+pub async fn load(common: &Common, told: Option<&Topology>) -> Result<(), EngineError> {
     let (users, damaged) = (&common.users, |what| EngineError::corrupt("the users", 0, what));
-    users.known().is_shared = plan.is_some();
+    users.known().is_shared = told.is_some();
     if let Some(stored) = common.engine.read_value(KEY, 0).await? {
         let (file_hash, table) = stored.bytes.split_first_chunk().ok_or_else(|| damaged(Malformed("they are cut off")))?;
         if table.is_empty() {
@@ -47,7 +48,7 @@ pub async fn load(common: &Common, plan: Option<&ClusterPlan>) -> Result<(), Eng
         }
         let mut known = users.known();
         (known.file_hash, known.stored) = (u64::from_le_bytes(*file_hash), users.generation());
-    } else if plan.is_some_and(|plan| plan.founding.is_founded()) && !decisions::has_topology(&common.engine).await? {
+    } else if told.is_some_and(Topology::is_founded) && !decisions::has_topology(&common.engine).await? {
         users.edit(users.file.as_ref().map(|(_, text)| text.as_str()), UserTable::close);
         store(common).await?;
     }

@@ -439,6 +439,10 @@ impl Run {
         known.nodes().len() >= MEMBERS_MIN && self.setup.faults.crash && self.replicas > 1 && are_whole && !self.keeps_disks
     }
 
+    fn is_one_healing(&self) -> bool {
+        self.folders.healing.is_some_and(|node| !self.nodes[node].is_dead)
+    }
+
     /// A member has lost something, and is not gone yet.
     fn has_one_lost_something(&self) -> bool {
         (0..self.nodes.len()).any(|node| self.nodes[node].has_lost() && self.operator.is_member(node as u64 + 1))
@@ -605,6 +609,7 @@ impl Run {
                 match self.dead_member() {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
                     None if self.rotten_node().is_some() => {}
+                    None if self.is_one_healing() && !self.has_met_the_limit() => {}
                     // A change can end before a node that it has let in listens.
                     None if (0..self.nodes.len()).any(|node| self.nodes[node].life.is_some() && !self.listens(node)) => {}
                     None => return Ok(()),
@@ -613,10 +618,10 @@ impl Run {
                         None => self.see_to(dead),
                     },
                 }
-            } else if self.dead_member().is_some() && self.world.now() >= to_ask {
+            } else if (self.dead_member().is_some() || self.is_one_healing()) && self.world.now() >= to_ask {
                 to_ask = self.world.now().plus(STATUS_EVERY);
                 let dead = Vec::from_iter(self.dead_members());
-                if self.operator.is_held_up_by(&dead) {
+                if !dead.is_empty() && self.operator.is_held_up_by(&dead) {
                     self.order(format!("leave {}", ids_of(&dead)), LEAVE);
                 } else if let Some(status) = self.say("status").ok().filter(|status| status.contains("say ringkv cluster cancel")) {
                     advised = status.lines().find_map(|line| Some(line.split_once("cancel and then ringkv cluster ")?.1.to_owned()));

@@ -77,6 +77,7 @@ const RARE_FAULTS_WANTED: &[&str] = &[
     losses::LOST,
     estranged::MET_NEWCOMER,
     folders::SET_BACK,
+    folders::HEALED,
     folders::MOVED,
 ];
 

@@ -1,9 +1,9 @@
-//! A node's disk is set back, and its witnesses refuse it (rules I1 to I3). There is no gossip, so only the links can tell.
+//! A node's disk is set back, its witnesses refuse it, and it heals (rules I1 to I4). There is no gossip, so only the links can tell.
 
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::{COMPARED, Run, address};
-use crate::faults::folders::SET_BACK;
+use crate::faults::folders::{ALARM, HEALED, SET_BACK};
 use ringkv_client::{Answer, ClientError};
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::time::Duration;
@@ -13,7 +13,6 @@ const KEY: &[u8] = b"key";
 const OLD: usize = 0;
 const WITNESS: usize = 1;
 const ABSENT: usize = 2;
-const ALARM: &str = "clients may have missed those writes";
 
 /// All three nodes have lost power a moment after a put, and `OLD` is on a snapshot from before its last start.
 fn after_an_outage() -> Run {
@@ -66,9 +65,16 @@ fn has_key(run: &mut Run, node: usize) -> Option<bool> {
     }
 }
 
-/// Returns whether the node has raised the alarm.
-fn assert_refused(run: Run) -> bool {
-    assert!(run.nodes[OLD].is_dead && run.outcome.faults.contains_key(SET_BACK), "{:#?}", run.outcome.timeline);
+/// The node was refused, and heals once all others run. It then has the key. Returns whether it has raised the alarm.
+fn assert_healed(mut run: Run) -> bool {
+    assert!(run.outcome.faults.contains_key(SET_BACK), "{:#?}", run.outcome.timeline);
+    run.calm();
+    run.start_operator();
+    run.await_moves().unwrap();
+    assert!(run.outcome.faults.contains_key(HEALED) && run.operator.known().short_vnodes() == 0, "{:#?}", run.outcome.timeline);
+    assert!(run.world.tree(run.nodes[OLD].machine).keys().any(|name| name.contains("set-back-")), "the old data is kept");
+    run.kill(WITNESS);
+    assert_eq!(has_key(&mut run, ABSENT), Some(true));
     let outcome = run.finish();
     assert_eq!(outcome.failures, [""; 0]);
     outcome.timeline.iter().any(|line| line.contains(ALARM))
@@ -82,7 +88,7 @@ fn a_folder_that_lacks_only_a_moment_is_refused_before_it_serves() {
     assert!(!run.await_ready());
     run.look_after_nodes();
     assert_eq!(has_key(&mut run, ABSENT), Some(true));
-    assert!(!assert_refused(run));
+    assert!(!assert_healed(run));
 }
 
 #[test]
@@ -93,11 +99,11 @@ fn a_start_without_witnesses_does_not_mend_the_folder_and_a_refusal_outlasts_the
     run.nodes[OLD].back_at = None;
     start(&mut run, &[WITNESS]);
     start(&mut run, &[OLD]);
-    assert!(std::mem::take(&mut run.nodes[OLD].is_dead));
+    assert!(run.nodes[OLD].back_at.take().is_some(), "it cannot heal while a node is down");
     run.kill(WITNESS);
     start(&mut run, &[ABSENT, OLD]);
     assert_eq!(has_key(&mut run, ABSENT), None);
-    assert_refused(run);
+    assert_healed(run);
 }
 
 #[test]
@@ -107,7 +113,7 @@ fn a_node_that_has_only_heard_of_the_lost_life_refuses_the_folder() {
     run.fall(WITNESS, true);
     run.nodes[WITNESS].back_at = None;
     start(&mut run, &[OLD]);
-    assert!(!assert_refused(run));
+    assert!(!assert_healed(run));
 }
 
 #[test]
@@ -123,8 +129,9 @@ fn a_machine_with_an_old_clock_that_starts_cut_off_never_votes() {
     run.world.run_for(COMPARED);
     assert_eq!(has_key(&mut run, OLD), None);
     run.world.set_wall_offset_ms(run.nodes[OLD].machine, 0);
+    set_cut(&run, &[WITNESS], false);
     start(&mut run, &[]);
-    assert!(!assert_refused(run));
+    assert!(!assert_healed(run));
 }
 
 /// This is the limit that `guarantees.md` names.
@@ -135,5 +142,45 @@ fn a_folder_that_meets_no_witness_votes_and_raises_the_alarm_when_one_returns() 
     assert_eq!(has_key(&mut run, ABSENT), Some(false));
     start(&mut run, &[WITNESS]);
     assert_eq!(has_key(&mut run, ABSENT), Some(true));
-    assert!(assert_refused(run));
+    assert!(assert_healed(run));
+}
+
+#[test]
+fn the_newest_folder_is_refused_once_its_node_has_healed_on_another() {
+    let mut run = Run::without_faults(1, None, 3, 2);
+    start(&mut run, &[OLD, WITNESS, ABSENT]);
+    let machine = run.nodes[OLD].machine;
+    let [older, newest] = [(); 2].map(|()| {
+        run.fall(OLD, true);
+        let copy = run.world.copy_disk(machine);
+        start(&mut run, &[OLD]);
+        copy
+    });
+    run.start_operator();
+    let before = run.operator.known().epoch();
+    for copy in [older, newest] {
+        run.fall(OLD, true);
+        run.world.set_disk(machine, copy);
+        run.start(OLD);
+        assert!(!run.await_ready());
+        run.nodes[OLD].is_set_back = true;
+        run.await_moves().unwrap();
+    }
+    assert!(run.operator.known().epoch() >= before + 2);
+    assert_eq!(run.finish().failures, [""; 0]);
+}
+
+#[test]
+fn a_loss_of_power_at_any_disk_operation_of_the_healing_does_no_harm() {
+    for operations in (1..120).step_by(3) {
+        let mut run = after_an_outage();
+        start(&mut run, &[WITNESS, ABSENT]);
+        run.start(OLD);
+        run.await_ready();
+        let machine = run.nodes[OLD].machine;
+        run.world.crash_at_op(machine, run.world.disk_ops(machine) + operations, ringkv_io::sim::CrashSite::Before);
+        start(&mut run, &[]);
+        start(&mut run, &[]);
+        assert_healed(run);
+    }
 }

@@ -1,20 +1,31 @@
 //! What happens to data folders while their nodes are down: a folder is set back to a copy of some seconds ago, as with a snapshot of its
 //! volume, or it goes on at a machine with another address.
 //!
-//! Nodes find out by themselves that a folder was set back (rules I1 to I3). Nobody here knows better than they do.
+//! Nodes find out by themselves that a folder was set back (rules I1 to I3), and heal (I4). Nobody here knows better than they do. One
+//! limit remains: a node that serves before any witness has answered trusts its disk. The run then checks the alarm.
 
 use crate::cluster::operator::Mistake;
-use crate::cluster::{Run, address, gossip_address, key};
+use crate::cluster::{Run, STUCK, address, gossip_address, key};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::gossip::holder::{holder, question};
 use ringkv_cluster::gossip::{Config, Now, Timing};
+use ringkv_io::driver::op::OpenHow;
 use ringkv_io::sim::DiskImage;
+use ringkv_io::{Boxed, Io};
+use ringkv_quorum::metadata::folder::{ORDER, SET_BACK as SET_BACK_FOLDER};
+use ringkv_runtime::plan::{Plan, StartFailure};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// A folder was set back, and its node did not start or ended.
 pub(crate) const SET_BACK: &str = "folder that was set back refused";
+/// Its node has then fetched its vnodes anew.
+pub(crate) const HEALED: &str = "folder that was set back healed";
+/// Its node was a quorum by itself, and has raised the alarm.
+const ALARMED: &str = "folder that was set back served until a witness called";
+pub(crate) const ALARM: &str = "clients may have missed those writes";
 /// A node came back at another address.
 pub(crate) const MOVED: &str = "node at another address";
 
@@ -22,6 +33,8 @@ pub(crate) const MOVED: &str = "node at another address";
 const COPY_AGE_MIN: Duration = Duration::from_secs(3);
 /// Who is held for alive at its old address is started again after this time.
 const HELD_FOR_ALIVE: Duration = Duration::from_millis(500);
+/// After so long, systemd starts a node again that has ended with code 1.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
 const MOVES_MAX: u32 = 3;
 
 /// What is to happen in a seed.
@@ -31,6 +44,28 @@ pub(crate) struct Folders {
     /// Who comes back elsewhere, and how often it still does. Were it all of them, only host names would help.
     moves: Option<(usize, u32)>,
     copy: Option<Copy>,
+    /// This node runs on a copy by whose topology it needs no other node for a quorum.
+    own_quorum: Option<usize>,
+    /// It has listened on that copy.
+    has_served: bool,
+    /// This node was refused, and has not healed yet.
+    pub healing: Option<usize>,
+    /// It has started empty, with the topology of this epoch.
+    emptied_at: Option<u64>,
+}
+
+impl Folders {
+    /// No further folder is set back or moved.
+    pub(crate) fn end(&mut self) {
+        (self.sets_back, self.moves, self.copy) = (false, None, None);
+    }
+}
+
+/// Puts the order of rule I5 into the data folder, and then runs the core.
+pub(crate) async fn order_founding(io: Io, plan: Arc<Plan>, core: Boxed<'static, Result<(), StartFailure>>) -> Result<(), StartFailure> {
+    io.make_durable_dir(&plan.data).await.expect("no disk fails yet");
+    io.open(&plan.data.join(ORDER), OpenHow::Create).await.expect("no disk fails yet");
+    core.await
 }
 
 struct Copy {
@@ -105,7 +140,7 @@ impl Run {
             Some(copy) if copy.node == node && now.since(copy.made) > COPY_AGE_MIN && self.may_lose(&self.operator.known()) => {
                 self.folders.sets_back = false;
                 self.world.set_disk(machine, copy.disk);
-                (self.nodes[node].is_set_back, self.nodes[node].is_own_quorum) = (true, copy.is_own_quorum);
+                (self.nodes[node].is_set_back, self.folders.own_quorum) = (true, copy.is_own_quorum.then_some(node));
                 self.note(format!("the folder of node {} is set back by {:?}", node + 1, now.since(copy.made)));
             }
             Some(copy) => self.folders.copy = Some(copy),
@@ -133,17 +168,53 @@ impl Run {
         false
     }
 
-    /// Cuts the users off from a node that has lost data and is a quorum by its own topology. Until another node reaches it, no rule can
-    /// tell it from a new cluster or from the last copy of its keys, and both of those must serve. The other nodes do reach it. It must
-    /// end then, and must never change an answer of theirs.
-    pub(crate) fn hide_own_quorum(&mut self, node: usize) {
-        let founds_again = node == 0 && self.founding.nodes().len() == 1 && self.nodes[node].disks_lost > 0;
-        if !founds_again && !self.nodes[node].is_own_quorum {
+    /// The node has ended in order to heal. It starts again by itself, or by its service manager.
+    pub(crate) fn let_heal(&mut self, node: usize, why: &StartFailure) {
+        self.note(format!("node {} ends: {why}", node + 1));
+        self.happened(SET_BACK);
+        self.folders.healing = Some(node);
+        let pause = if matches!(why, StartFailure::Heals(_)) { Duration::ZERO } else { RESTART_AFTER };
+        self.nodes[node].back_at = Some(self.world.now().plus(pause));
+        self.folders.own_quorum.take_if(|_| !self.folders.has_served);
+    }
+
+    /// A node has healed when it has said that it fetches its vnodes, and the status shows no move after that.
+    pub(crate) fn look_at_healing(&mut self, node: usize) {
+        if !self.nodes[node].is_set_back || !self.listens(node) {
             return;
         }
-        self.note(format!("node {} is a quorum by itself, and only other nodes reach it", node + 1));
-        for user in &self.users {
-            self.world.cut(*user, self.nodes[node].machine);
+        self.folders.has_served |= self.folders.own_quorum == Some(node);
+        if self.folders.emptied_at.is_none() {
+            let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+            let epoch = |line: &String| line.split_once(SET_BACK_FOLDER)?.1.split(',').next()?.parse().ok();
+            self.folders.emptied_at = said.iter().rev().find_map(epoch);
         }
+        let known = self.operator.known();
+        if self.folders.emptied_at.is_some_and(|epoch| known.epoch() >= epoch) && known.moving().len() == 0 {
+            (self.nodes[node].is_set_back, self.folders.healing, self.folders.emptied_at) = (false, None, None);
+            self.note(format!("node {} has healed", node + 1));
+            self.happened(HEALED);
+        }
+    }
+
+    /// A node has served from an old copy as a quorum by itself. No rule can tell that from a restart until another node reaches it.
+    pub(crate) fn has_met_the_limit(&self) -> bool {
+        self.folders.has_served
+    }
+
+    /// Ends such a run. Its clients may have missed writes, and the node must say so.
+    pub(crate) fn check_alarm(&mut self) {
+        self.shared.stop.set(true);
+        self.calm();
+        let (until, has_rung) = (self.world.now().plus(STUCK), |run: &Run| run.outcome.timeline.iter().any(|line| line.contains(ALARM)));
+        while !has_rung(self) && self.world.now() < until {
+            self.world.run_for(Duration::from_millis(50));
+            self.look_after_nodes();
+        }
+        if !has_rung(self) {
+            return self.fail("a node has served from a folder that was set back, and raises no alarm");
+        }
+        self.shared.checkers.iter().for_each(|checker| checker.borrow_mut().failures.clear());
+        self.happened(ALARMED);
     }
 }

@@ -69,9 +69,7 @@ impl Run {
     /// The node starts again, perhaps with a wrong clock.
     pub(crate) fn perhaps_set_clock_off(&mut self, node: usize) {
         let machine = self.nodes[node].machine;
-        // A node that hears only one other cannot tell whose clock is wrong.
-        let others = self.nodes.iter().enumerate().filter(|(other, one)| *other != node && self.world.cores(one.machine) > 0).count();
-        let Some(off) = self.off_clock.as_mut().filter(|off| off.node == node && off.until.is_none() && others > 1) else { return };
+        let Some(off) = self.off_clock.as_mut().filter(|off| off.node == node && off.until.is_none()) else { return };
         if off.prng.one_in(4) {
             return;
         }
@@ -83,11 +81,6 @@ impl Run {
         self.world.set_wall_offset_ms(machine, by_ms);
         self.note(format!("node {} starts with a clock that is {by_ms} ms off", node + 1));
         self.happened(CLOCK_OFF);
-    }
-
-    /// No other node starts while a clock is wrong: it might hear that clock alone, and nobody can tell then which of the two is right.
-    pub(crate) fn may_trust_clocks(&self, node: usize) -> bool {
-        self.off_clock.as_ref().is_none_or(|off| off.until.is_none() || off.node == node)
     }
 
     /// Sets the clock right when it is time.

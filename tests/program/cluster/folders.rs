@@ -1,7 +1,8 @@
 //! Data folders that are not the newest of their nodes.
 
-use super::{databases, partitions};
+use super::{databases, is_settled, partitions};
 use crate::common::cluster::{Cluster, NODES};
+use crate::common::{PATIENCE, becomes};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::fs;
@@ -51,7 +52,7 @@ pub(super) fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_data_folder_that_is_not_the_newest_of_its_node_neither_votes_nor_serves() {
+fn a_data_folder_that_is_not_the_newest_of_its_node_heals_and_so_does_the_newest_after_that() {
     let mut cluster = Cluster::start();
     let mut client = cluster.client(0, Level::All);
     client.put(b"key", b"old").expect("a put");
@@ -61,15 +62,24 @@ fn a_data_folder_that_is_not_the_newest_of_its_node_neither_votes_nor_serves() {
     cluster.restart(2);
     cluster.is_whole_again();
     client.put(b"key", b"new").expect("a put");
+    databases::fill(cluster.node(0));
+    partitions::fill(cluster.node(0));
     cluster.kill(2);
     let newest = cluster.folder.path().join("newest");
-    fs::rename(&data, &newest).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
-    let ended = cluster.refused(2, &[]);
-    let says = ["not the newest", "ringkv cluster replace 3 NEW", "--restored"].iter().all(|words| ended.err.contains(words));
-    assert!(ended.code == exit::CONFIG && says, "{ended:?}");
-    fs::remove_dir_all(&data).and_then(|()| fs::rename(&newest, &data)).expect("the newest comes back");
-    cluster.restart(2);
-    cluster.is_whole_again();
+    fs::rename(&data, &newest).expect("the newest is put away");
+    for folder in [older, newest] {
+        fs::rename(&folder, &data).expect("it takes the folder's place");
+        cluster.restart(2);
+        let mut asked = cluster.client(2, Level::One);
+        assert!(becomes(PATIENCE, || is_settled(&mut asked, NODES)));
+        let names = Vec::from_iter(fs::read_dir(&data).expect("the data folder").map(|entry| entry.expect("an entry").file_name()));
+        assert!(names.iter().any(|name| name.to_string_lossy().starts_with("set-back-")) && !data.join("HEAL").exists(), "{names:?}");
+        assert_eq!(cluster.client(2, Level::One).get(b"key").expect("a get").expect("the key").value, b"new");
+        databases::is_filled(cluster.node(2));
+        partitions::are_equal(&cluster);
+        cluster.kill(2);
+        fs::remove_dir_all(&data).expect("the folder can be removed");
+    }
 }
 
 #[test]
@@ -88,7 +98,8 @@ fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_com
     let alone = cluster.launch(2, &[]);
     cluster.restart(0);
     let ended = alone.ends();
-    assert!(ended.code == exit::CONFIG && ended.err.contains("not the newest"), "{ended:?}");
+    let says = ["not the newest", "Each start tries", "ringkv cluster replace 3 NEW", "--restored"].iter().all(|it| ended.err.contains(it));
+    assert!(ended.code == exit::FAILED && says, "it cannot heal while a node is down: {ended:?}");
     cluster.kill(0);
     assert!(cluster.refused(2, &[]).err.contains("not the newest"), "the refusal outlasts its witness");
 }
