@@ -138,9 +138,12 @@ pub const CANCEL: &[u8] = b"native-cancel";
 /// A word of the catalog: the default time to live of a strict namespace covers all types, and not only puts.
 pub const TTL_COVERS_ALL: &str = "ttl-covers-all";
 
+/// The first word of a `namespace_call` that is a `Command::Stamp`. Its keys follow.
+pub(super) const STAMP: &[u8] = b"stamp";
+
 /// The words of a `NamespaceCall` or a `Catalog` may be tried again.
 pub(super) fn reads_in_namespace(words: &[&[u8]]) -> bool {
-    let others = ["siblings", "clock", "export", "policies", "functions", "routes", "commands", "stamp", "max-sizes", TTL_COVERS_ALL];
+    let others = ["siblings", "clock", "export", "policies", "functions", "routes", "commands", "max-sizes", TTL_COVERS_ALL];
     let mut reads = READS.iter().chain(&others);
     words.first().is_some_and(|name| reads.any(|read| name.eq_ignore_ascii_case(read.as_bytes())))
 }

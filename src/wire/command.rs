@@ -222,6 +222,10 @@ pub enum Command<'a> {
     NamespaceCall {
         words: List<'a, &'a [u8]>,
     },
+    /// The first round of a put by itself: asks for a version for one write of each key, and stores nothing. It has at least one key.
+    Stamp {
+        keys: List<'a, &'a [u8]>,
+    },
     /// Conflict policies and merge functions, in words; docs/reference/protocol.md lists them.
     Catalog {
         words: List<'a, &'a [u8]>,
@@ -692,6 +696,9 @@ pub const COMMANDS: &[CommandRow] = &[
     row("catalog", 44, Access::Admin, false, "shows or changes conflict policies and merge functions"),
 ];
 
+/// A stamp travels in the frame of a `namespace_call`, so `COMMANDS` cannot list it under a kind of its own.
+const STAMP_ROW: CommandRow = row("stamp", 43, Access::Write, true, "a version for one write of each of some keys");
+
 /// The row of a kind, where it is a request's.
 pub fn command_row(kind: u16) -> Option<&'static CommandRow> {
     let row = *ROWS.get(usize::from(kind))?;
@@ -735,7 +742,7 @@ impl Command<'_> {
             Command::Snapshot { .. } => 40,
             Command::Cluster { .. } => 41,
             Command::Call(_) => super::call::KIND,
-            Command::NamespaceCall { .. } => 43,
+            Command::NamespaceCall { .. } | Command::Stamp { .. } => 43,
             Command::Catalog { .. } => 44,
         }
     }
@@ -745,6 +752,7 @@ impl Command<'_> {
         match self {
             Command::Call(call) => !call.only_reads(),
             Command::NamespaceCall { words } | Command::Catalog { words } => !super::call::reads_in_namespace(words),
+            Command::Stamp { .. } => false,
             other => matches!(other.row().access, Access::Write | Access::Admin),
         }
     }
@@ -767,10 +775,13 @@ impl Command<'_> {
     /// The facts about it.
     #[inline]
     pub fn row(&self) -> &'static CommandRow {
-        command_row(self.kind()).expect("every command has a row")
+        match self {
+            Command::Stamp { .. } => &STAMP_ROW,
+            other => command_row(other.kind()).expect("every command has a row"),
+        }
     }
 
-    /// The one key, where it names exactly one.
+    /// The one key, where it names exactly one. A call and a stamp are routed by their first key.
     #[inline]
     pub fn key(&self) -> Option<&[u8]> {
         match self {
@@ -778,6 +789,7 @@ impl Command<'_> {
             Command::Put(put) => Some(put.key),
             Command::Delete(delete) => Some(delete.key),
             Command::NamespaceCall { words } => words.get(if super::transaction::is_transaction(words) { 3 } else { 1 }).copied(),
+            Command::Stamp { keys } => keys.first().copied(),
             _ => None,
         }
     }

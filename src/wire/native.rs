@@ -299,6 +299,10 @@ pub fn encode_request(out: &mut Vec<u8>, id: u64, request: &Request<'_>) {
         Command::NamespaceCall { words } | Command::Catalog { words } => {
             call::encode_call(&mut w, request.deadline_ms, &Call { database: request.namespace, words: List::Borrowed(words) });
         }
+        Command::Stamp { keys } => {
+            let words = [&[call::STAMP], &keys[..]].concat().into();
+            call::encode_call(&mut w, request.deadline_ms, &Call { database: request.namespace, words });
+        }
         _ => encode_keyed(&mut w, request),
     }
     let Form { kind, flags } = Form::from(request);
@@ -989,6 +993,9 @@ fn decode_words(kind: u16, body: &[u8]) -> Result<Request<'_>, WireError> {
     let (deadline_ms, call) = call::decode_call(body)?;
     let (namespace, command) = match kind {
         call::KIND => (0, Command::Call(call)),
+        43 if call.words.len() > 1 && call.words[0].eq_ignore_ascii_case(call::STAMP) => {
+            (call.database, Command::Stamp { keys: call.words[1..].to_vec().into() })
+        }
         43 => (call.database, Command::NamespaceCall { words: call.words }),
         _ => (0, Command::Catalog { words: call.words }),
     };

@@ -54,6 +54,7 @@ fn each_request(prng: &mut Prng, mut f: impl FnMut(&Request<'_>)) {
     let words: Vec<&[u8]> = vec![b"hset", &a, b"", &b];
     f(&plain(Command::Call(Call { database: 15, words: words[..1 + prng.below(4) as usize].into() })));
     f(&Request { namespace: 7, ..plain(Command::NamespaceCall { words: words[..].into() }) });
+    f(&Request { namespace: 7, ..plain(Command::Stamp { keys: words[1..].into() }) });
     f(&plain(Command::Catalog { words: words[..].into() }));
     f(&key(1, Command::Get { key: &a }));
     f(&key(0, Command::Ttl { key: &a }));
@@ -180,6 +181,7 @@ fn request_by_rkyv(request: &Request<'_>) -> Vec<u8> {
             rkyv_bytes(&spec(default_ttl_ms.unwrap_or(u64::MAX), durability.map_or(255, |d| d as u8), name))
         }
         Command::NamespaceCall { words } | Command::Catalog { words } => in_words(namespace, words),
+        Command::Stamp { keys } => in_words(namespace, &[&[&b"stamp"[..]], &keys[..]].concat()),
         Command::Call(c) => in_words(c.database, &c.words),
         Command::Snapshot { name } | Command::Cluster { words: name } => rkyv_bytes(&body::Named { deadline_ms, name: (*name).into() }),
         Command::Get { key } | Command::Ttl { key } => rkyv_bytes(&body::Key { deadline_ms, namespace, key: key.to_vec() }),

@@ -156,7 +156,7 @@ impl Layout {
             Command::Expire { .. } | Command::Persist { .. } => {
                 Layout::of_root::<ArchivedExpire>(Some(offset_of!(ArchivedExpire, version)))
             }
-            Command::Call(_) | Command::NamespaceCall { .. } | Command::Catalog { .. } => Layout::CALL,
+            Command::Call(_) | Command::NamespaceCall { .. } | Command::Stamp { .. } | Command::Catalog { .. } => Layout::CALL,
             _ => Layout::default(),
         }
     }
@@ -469,15 +469,14 @@ impl Router {
         if !self.routing.stamps || !self.topology.is_cluster || self.config.retries == 0 {
             return None;
         }
-        let mut words: Vec<&[u8]> = vec![b"stamp"];
-        match &write.command {
-            Command::Put(put) if put.condition == Condition::Always => words.push(put.key),
-            Command::Delete(delete) if delete.condition == Condition::Always => words.push(delete.key),
-            Command::Expire { key, .. } | Command::Persist { key, .. } => words.push(key),
-            Command::MultiPut(multi) => words.extend(multi.items.iter().map(|item| item.key)),
+        let keys = match &write.command {
+            Command::Put(put) if put.condition == Condition::Always => std::slice::from_ref(&put.key).into(),
+            Command::Delete(delete) if delete.condition == Condition::Always => std::slice::from_ref(&delete.key).into(),
+            Command::Expire { key, .. } | Command::Persist { key, .. } => std::slice::from_ref(key).into(),
+            Command::MultiPut(multi) if !multi.items.is_empty() => Vec::from_iter(multi.items.iter().map(|item| item.key)).into(),
             _ => return None,
-        }
-        Some(self.frame_of(&Request { command: Command::NamespaceCall { words: words.into() }, ..*write }))
+        };
+        Some(self.frame_of(&Request { command: Command::Stamp { keys }, ..*write }))
     }
 
     /// Closes an operation. Answers to its open tries are ignored from now on.

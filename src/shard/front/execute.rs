@@ -80,7 +80,7 @@ pub(crate) fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, tok
         | Command::Snapshot { .. }
         | Command::Catalog { .. }
         | Command::Cluster { .. } => Progress::Wait,
-        Command::Hello(_) | Command::Call(_) | Command::NamespaceCall { .. } => {
+        Command::Hello(_) | Command::Call(_) | Command::NamespaceCall { .. } | Command::Stamp { .. } => {
             unreachable!("route refuses a second hello, and has calls carried out by themselves")
         }
     }

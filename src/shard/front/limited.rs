@@ -5,7 +5,6 @@
 use super::rights::run_if_allowed;
 use super::route::RequestFrame;
 use super::shard::Shard;
-use super::stamp::keys_to_stamp;
 use ringkv_acl::meter::Use;
 use ringkv_base::limits::CONNECTION_REQUESTS_MAX;
 use ringkv_base::time::Mono;
@@ -81,7 +80,7 @@ impl Queue {
     fn cost_of(&self, asked: &RequestFrame<'_>) -> Use {
         let stamps = self.stamps.get();
         let stamps_left = match asked.request.as_ref().map(|request| &request.command) {
-            Ok(command) if keys_to_stamp(command).is_some() => (stamps + 1).min(CONNECTION_REQUESTS_MAX),
+            Ok(Command::Stamp { .. }) => (stamps + 1).min(CONNECTION_REQUESTS_MAX),
             Ok(Command::Put(_) | Command::Delete(_) | Command::Expire { .. } | Command::Persist { .. } | Command::MultiPut(_)) => {
                 stamps.saturating_sub(1)
             }

@@ -180,6 +180,7 @@ impl Task<'_> {
             Command::Hello(_)
             | Command::Call(_)
             | Command::NamespaceCall { .. }
+            | Command::Stamp { .. }
             | Command::Ping
             | Command::Info
             | Command::NamespaceList

@@ -6,7 +6,6 @@ use super::audit::change_of;
 use super::operations::{ANY_USER, Catalog, CatalogRow, MONITORS, Need, OPERATES, SNAPSHOTS, need_of_cells, need_of_cluster};
 use super::route::RequestFrame;
 use super::shard::Shard;
-use super::stamp::keys_to_stamp;
 use ringkv_acl::commands::row_named;
 use ringkv_acl::rights::{self, Right};
 use ringkv_acl::selector::AclRequest;
@@ -86,9 +85,6 @@ impl Gate<'_> {
             self.ask(AclRequest { row: row_named(command), args: words.args(), namespace, right })
         };
         let on_key = |command, words: &[&[u8]]| on_keys(command, &rights::NAMED_KEYS, &mut words.iter().copied());
-        if let Some(keys) = keys_to_stamp(&request.command) {
-            return on_keys("del", &rights::ANY_WRITE, &mut keys.iter().copied());
-        }
         match &request.command {
             Command::Get { key } => on_key("get", &[key]),
             Command::Put(put) => on_key("set", &[put.key, b""]),
@@ -98,6 +94,7 @@ impl Gate<'_> {
             Command::Persist { key, .. } => on_key("persist", &[key]),
             Command::MultiGet { keys } => on_key("mget", keys),
             Command::MultiPut(put) => on_keys("mset", &rights::NAMED_KEYS, &mut put.items.iter().flat_map(|item| [item.key, b""])),
+            Command::Stamp { keys } => on_keys("del", &rights::ANY_WRITE, &mut keys.iter().copied()),
             Command::Scan(scan) if scan.with_values => on_keys("scan", &rights::ALL_READS, &mut std::iter::empty()),
             Command::Scan(_) => on_key("scan", &[]),
             Command::NamespaceCall { words } => self.check_call(words, namespace),
@@ -150,7 +147,7 @@ impl Gate<'_> {
 
     fn ask(&self, request: AclRequest<'_>) -> Result<(), String> {
         self.grant.check(request).map_err(|denial| {
-            let operation = keys_to_stamp(self.command).map(|_| "a write".to_owned()).or_else(|| change_of(self.command));
+            let operation = if let Command::Stamp { .. } = self.command { Some("a write".to_owned()) } else { change_of(self.command) };
             let (client, operation) = (&format!("addr={}", self.from), operation.as_deref());
             format!("NOPERM {}", self.grant.deny(request, denial, Asker { context: "native", client, from: Some(self.from), operation }))
         })

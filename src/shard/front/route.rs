@@ -8,7 +8,7 @@ use super::perform::multi_get_guess;
 use super::routes::{answer_routing, is_for_routing};
 use super::several;
 use super::shard::Shard;
-use super::stamp::{self, keys_to_stamp};
+use super::stamp;
 use super::strict::route::route_strict;
 use super::{audit, execute, own_keys, perform};
 use arrayvec::ArrayVec;
@@ -119,7 +119,7 @@ impl Shard {
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
             Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
             Command::Call(call) => return Intake { shard: self, ticket, request, form, body }.call(call),
-            Command::NamespaceCall { .. } if !self.common.is_merging(request.namespace) => match self.common.owner(token) {
+            Command::Stamp { .. } => match self.common.owner(token) {
                 owner if self.cluster.is_none() && owner != self.common.core() => owner,
                 _ => return stamp::serve(self, ticket, form, body),
             },
@@ -196,13 +196,17 @@ impl Shard {
         if request.command.row().has_keys && (request.namespace == NAMESPACE_SYSTEM || !self.common.has_namespace(request.namespace)) {
             return Err((ErrorCode::NoSuchNamespace, "no namespace of that number"));
         }
-        if matches!(request.command, Command::NamespaceCall { .. })
-            && !self.common.is_merging(request.namespace)
-            && !self.common.is_strict(request.namespace)
-            && (self.cluster.is_none() && matches!(ticket.origin, Origin::Connection(_)) || keys_to_stamp(&request.command).is_none())
-        {
-            let why = "this namespace has no conflict policy and is not strict; `ringkv namespace create` makes both kinds";
-            return Err((ErrorCode::Failed, why));
+        let is_plain = || !self.common.is_merging(request.namespace) && !self.common.is_strict(request.namespace);
+        match request.command {
+            Command::NamespaceCall { .. } if is_plain() => {
+                let why = "this namespace has no conflict policy and is not strict; `ringkv namespace create` makes both kinds";
+                return Err((ErrorCode::Failed, why));
+            }
+            // On a lone node, only the cores ask each other for stamps.
+            Command::Stamp { .. } if !is_plain() || self.cluster.is_none() && matches!(ticket.origin, Origin::Connection(_)) => {
+                return Err((ErrorCode::Failed, "only a plain namespace of a cluster gives a version before the write"));
+            }
+            _ => {}
         }
         let key_fits = |key: &[u8]| key.len() <= KEY_BYTES_MAX;
         let value_fits = |value: &[u8]| value.len() <= VALUE_BYTES_MAX;
@@ -212,7 +216,7 @@ impl Shard {
             Command::MultiPut(put) => {
                 put.items.len() <= MULTI_KEYS_MAX && put.items.iter().all(|item| key_fits(item.key) && value_fits(item.value))
             }
-            command @ Command::NamespaceCall { .. } if keys_to_stamp(command).is_some_and(|keys| keys.len() > MULTI_KEYS_MAX) => false,
+            Command::Stamp { keys } if keys.len() > MULTI_KEYS_MAX => false,
             command => command.key().is_none_or(key_fits),
         };
         if !fits {

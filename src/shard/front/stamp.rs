@@ -1,5 +1,5 @@
-//! `stamp`: the first round of a put by itself (P1). A client that has the version before it sends the write can repeat the write at any
-//! node, even if the first one never answers.
+//! `Command::Stamp`: the first round of a put by itself (P1). A client that has the version before it sends the write can repeat the write
+//! at any node, even if the first one never answers.
 
 use super::own::OwnRequest;
 use super::perform::tell_trouble;
@@ -13,14 +13,6 @@ use ringkv_wire::native::{Form, decode_request};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The keys, if the command is a `stamp`.
-pub(super) fn keys_to_stamp<'a>(command: &'a Command<'_>) -> Option<&'a [&'a [u8]]> {
-    match command {
-        Command::NamespaceCall { words } if words.len() > 1 && words[0].eq_ignore_ascii_case(b"stamp") => Some(&words[1..]),
-        _ => None,
-    }
-}
-
 /// Answers with a version, and stores nothing. In a cluster any core can do that for any key.
 pub(super) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
     if !shard.common.admit.begin() {
@@ -29,7 +21,8 @@ pub(super) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) 
     let (kept, shard, body) = (shard.common.keep(&ticket, body.len()), shard.clone(), body.to_vec());
     drop(shard.common.io.clone().spawn(Class::Foreground, async move {
         let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
-        if let Some(version) = version_for(&shard, &ticket, &request, keys_to_stamp(&request.command).unwrap_or_default()).await {
+        let Command::Stamp { keys } = &request.command else { unreachable!("only stamps are routed here") };
+        if let Some(version) = version_for(&shard, &ticket, &request, keys).await {
             shard.common.answer(&ticket, &Reply::Done { version });
         }
         shard.common.admit.end();
@@ -45,8 +38,7 @@ pub(super) async fn version_for(shard: &Rc<Shard>, ticket: &Ticket, request: &Re
     // Each core has its own clock. The version must be above what the keys' cores have given, or the write would lose to an earlier one.
     let mut others = BTreeMap::from_iter(keys.iter().map(|key| (shard.common.owner(token_of(key)), *key)));
     others.remove(&shard.common.core());
-    let ask =
-        |key| OwnRequest::begin(shard, &Request { command: Command::NamespaceCall { words: vec![&b"stamp"[..], key].into() }, ..*request });
+    let ask = |key| OwnRequest::begin(shard, &Request { command: Command::Stamp { keys: vec![key].into() }, ..*request });
     for asked in Vec::from_iter(others.into_values().map(ask)) {
         let observed = asked.replies(|reply| {
             if let Reply::Done { version } = reply {

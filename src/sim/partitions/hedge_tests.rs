@@ -15,7 +15,7 @@ fn put(value: &[u8], version: Option<Version>) -> Command<'_> {
 }
 
 fn stamp(client: &mut Native<'_>) -> Option<Version> {
-    Some(client.ask(1, Command::NamespaceCall { words: vec![&b"stamp"[..], b"k"].into() }).version.unwrap())
+    Some(client.ask(1, Command::Stamp { keys: vec![&b"k"[..]].into() }).version.unwrap())
 }
 
 /// Node 1 is nearer to node 0 than node 2 is, so it is asked first.

@@ -287,7 +287,7 @@ impl Client {
         node.set_levels(LevelsAsked { read: Some(level.local()), write: Some(level) });
         // Only a put tells its version later.
         if !is_put || self.prng.one_in(2) {
-            let stamp = Command::NamespaceCall { words: vec![&b"stamp"[..], key].into() };
+            let stamp = Command::Stamp { keys: vec![key].into() };
             let Ok(Answer::Done(version)) = node.ask(self.namespace, stamp).await? else { return Ok(()) };
             write.version = Some(version);
         }
