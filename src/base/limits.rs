@@ -12,6 +12,8 @@ pub const CLUSTER_VERSION: u16 = 7;
 pub const TENANTS_VERSION: u16 = 7;
 /// From this version on, nodes are witnesses of each other's lives.
 pub const STANDING_VERSION: u16 = 7;
+/// From this version on, a namespace is emptied by one decision.
+pub const EMPTYING_VERSION: u16 = 7;
 /// The oldest one of stored data.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// The oldest one that another node may have: that of the last release. This program always uses all that it has added.

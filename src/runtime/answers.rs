@@ -22,6 +22,8 @@ use std::rc::Rc;
 
 pub const TOO_MANY_FORWARDS: &str = "too many requests are on their way to the owning core";
 pub const TOO_MANY_WAIT: &str = "too many requests wait";
+/// It goes with `ErrorCode::Overloaded`, after which clients repeat a request by themselves.
+pub const JUST_EMPTIED: &str = "the namespace has just been emptied, and nothing was stored; try again";
 pub const TOO_LATE: &str = "the deadline passed before anything was done";
 /// The bytes that a lookup reserves on its connection before it knows the value's size. Most values are smaller.
 pub const ANSWER_BYTES_GUESS: usize = 4096;

@@ -88,6 +88,8 @@ pub struct Common {
     pub groups: OnceCell<Weak<dyn OtherGroups>>,
     core: u16,
     namespaces: RefCell<Arc<NamespaceTable>>,
+    former_ids: RefCell<namespaces::FormerIds>,
+    has_emptied: Cell<bool>,
     /// By the last byte of an id: whether a quorum namespace with such an id has a limit of size.
     limited: [Cell<bool>; 1 << u8::BITS],
     /// Of the table as it is stored; core 0 alone keeps it.
@@ -121,6 +123,8 @@ impl Common {
             // The leader of a group is the only core that its engine has.
             core: if node.cores == 1 { 0 } else { io.core() as u16 },
             namespaces: RefCell::new(Arc::new(NamespaceTable::fresh(node.durability()))),
+            former_ids: RefCell::default(),
+            has_emptied: Cell::new(false),
             node: Rc::new(node),
             limited: [const { Cell::new(false) }; 1 << u8::BITS],
             namespaces_version: Cell::new(Version::ZERO),
@@ -266,6 +270,23 @@ impl Common {
         self.namespaces.borrow().get(id).is_some()
     }
 
+    /// The present id of a namespace that was emptied while a request under `id` was under way.
+    #[inline]
+    pub fn successor(&self, id: u32) -> Option<u32> {
+        self.former_ids.borrow().successor(id)
+    }
+
+    /// Searches the ids whose `successor` is `id`.
+    pub fn find_former_id(&self, id: u32, is_it: impl FnMut(&u32) -> bool) -> Option<u32> {
+        self.former_ids.borrow().of(id).find(is_it)
+    }
+
+    /// See `NamespaceTable::has_emptied`.
+    #[inline]
+    pub fn has_emptied(&self) -> bool {
+        self.has_emptied.get()
+    }
+
     /// Whether a namespace has a conflict policy. The default one never has.
     #[inline]
     pub fn is_merging(&self, id: u32) -> bool {
@@ -303,7 +324,11 @@ impl Common {
     pub fn levels(&self, request: &Request<'_>) -> Levels {
         let asked = match request.levels {
             LevelsAsked { read: Some(_), write: Some(_) } => request.levels,
-            some => some.or(self.namespaces.borrow().get(request.namespace).map_or(LevelsAsked::default(), |row| row.levels)),
+            some => {
+                let table = self.namespaces.borrow();
+                let row = table.get(request.namespace).or_else(|| table.get(self.successor(request.namespace)?));
+                some.or(row.map_or(LevelsAsked::default(), |row| row.levels))
+            }
         };
         Levels { read: asked.read.unwrap_or(Level::Quorum), write: asked.write.unwrap_or(Level::Quorum) }
     }
@@ -322,6 +347,8 @@ impl Common {
         for row in table.rows().iter().filter(|row| row.policy != Policy::Strict && table.max_bytes(row.id).is_some()) {
             self.limited[usize::from(row.id as u8)].set(true);
         }
+        self.former_ids.borrow_mut().follow(&self.namespaces.borrow(), &table);
+        self.has_emptied.set(table.has_emptied());
         *self.namespaces.borrow_mut() = table;
     }
 

@@ -16,6 +16,7 @@
 //! - 9: at each row's end, whether its default time to live covers all types (u8). A u8 before the choice says whether there is one.
 //! - 10: after that, whether the row has ties (u8), and those as `ringkv_regions::ties` writes them.
 //! - 11: after that, the row's limit of size in bytes (varint, 0: none).
+//! - 12: after that, the row's first number (varint).
 
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
@@ -28,6 +29,7 @@ use ringkv_conflict::merge::BUILT_IN;
 use ringkv_conflict::policy::Policy;
 use ringkv_regions::ties::{SinkKind, Ties};
 use ringkv_regions::wire::Wire;
+use ringkv_wire::call::NEEDS_DELETES;
 use ringkv_wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
 use ringkv_wire::native::{level_flags, levels_of};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +44,10 @@ pub use ringkv_wire::command::Durability;
 /// One namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
+    /// Its keys are stored under this id. It gets a new one each time it is emptied.
     pub id: NamespaceId,
+    /// The id that clients see and send. It stays when the namespace is emptied.
+    pub first_id: NamespaceId,
     pub name: String,
     /// Given to puts that name no time to live; 0: none.
     pub default_ttl_ms: u64,
@@ -63,7 +68,7 @@ impl Namespace {
     /// What the contexts of a conflict policy are bound to. It is the same in all regions.
     pub fn realm(&self) -> u64 {
         let shared = self.ties.as_ref().map(|ties| ties.realm).filter(|realm| *realm != 0);
-        shared.unwrap_or_else(|| hash64_seeded(self.name.as_bytes(), self.id.into()))
+        shared.unwrap_or_else(|| hash64_seeded(self.name.as_bytes(), self.first_id.into()))
     }
 
     pub fn has_sink(&self, kind: SinkKind) -> bool {
@@ -163,6 +168,8 @@ const ROW_FORMAT_TTL: u64 = 9;
 const ROW_FORMAT_TIES: u64 = 10;
 /// Rows also end with their limit of size. Written only if one has a limit.
 const ROW_FORMAT_SIZES: u64 = 11;
+/// Rows also end with their first id. Written only if one was emptied.
+const ROW_FORMAT_EMPTIED: u64 = 12;
 const DEFAULT_NAME: &str = "default";
 pub const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
 const NO_DATABASE: u8 = u8::MAX;
@@ -175,14 +182,21 @@ impl NamespaceTable {
     /// What a fresh node has: the default namespace.
     pub fn fresh(durability: Durability) -> NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, DEFAULT_NAME.to_owned(), Compression::None, LevelsAsked::default());
-        let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
-        let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None, ties: None };
+        let (first_id, replicas, policy, database, ties) = (id, RF_DEFAULT as u8, Policy::Newest, None, None);
+        let row = Namespace { id, first_id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database, ties };
         let (functions, removed, ttl_covers_all, max_bytes) = Default::default();
         NamespaceTable { rows: vec![row], functions, is_converted: false, removed, port_choice: None, ttl_covers_all, max_bytes }
     }
 
     pub fn rows(&self) -> &[Namespace] {
         &self.rows
+    }
+
+    /// The rows as clients list them: by age, which emptying does not change.
+    pub fn rows_by_age(&self) -> Vec<&Namespace> {
+        let mut rows = Vec::from_iter(&self.rows);
+        rows.sort_by_key(|row| row.first_id);
+        rows
     }
 
     pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
@@ -194,24 +208,50 @@ impl NamespaceTable {
         self.rows.iter().find(|row| row.name == name)
     }
 
-    /// The namespace that a request means by this number. Clients keep the first number of `default`, also when it is made anew.
+    /// The namespace that a request means by this number. Clients keep the first id of an emptied namespace. They keep the first number
+    /// of `default` also when it is made anew.
     pub fn meant_by(&self, id: NamespaceId) -> Option<&Namespace> {
-        self.get(id).or_else(|| self.by_name(DEFAULT_NAME).filter(|_| id == NAMESPACE_DEFAULT))
+        let is_meant = |row: &&Namespace| row.id == id || row.first_id == id || id == NAMESPACE_DEFAULT && row.name == DEFAULT_NAME;
+        self.rows.iter().find(is_meant)
+    }
+
+    pub fn has_emptied(&self) -> bool {
+        self.rows.iter().any(|row| row.id != row.first_id)
+    }
+
+    /// The table in which a namespace has no keys: it has a new id and so many replicas, and its old id is removed.
+    pub fn emptied(&self, name: &str, replicas: u8) -> Result<NamespaceTable, NamespaceError> {
+        let row = self.by_name(name).ok_or(NamespaceError::Missing)?;
+        if row.policy == Policy::Strict {
+            return Err(NamespaceError::Refused("a strict namespace is emptied by FLUSHDB"));
+        }
+        // Regions, archives and consumers learn only of deletes. A paused table must keep the format of the earlier release.
+        if row.ties.as_ref().is_some_and(|ties| !ties.sinks.is_empty()) || self.is_paused() {
+            return Err(NamespaceError::Refused(NEEDS_DELETES));
+        }
+        Ok(self.with_successor(row, Namespace { id: self.next_id()?, replicas, ..row.clone() }))
+    }
+
+    /// The table in which `new`, which has the next id, takes the place of `old` and its limit of size.
+    fn with_successor(&self, old: &Namespace, new: Namespace) -> NamespaceTable {
+        let mut table = self.converted();
+        table.remove(old);
+        table.max_bytes.extend(self.max_bytes(old.id).map(|max_bytes| (new.id, max_bytes)));
+        table.rows.push(new);
+        table
     }
 
     /// The table with other ties of a namespace. `anew` removes it, and makes an empty one like it with so many replicas.
     pub fn with_ties(&self, name: &str, ties: Ties, anew: Option<u8>) -> Result<NamespaceTable, NamespaceError> {
-        let mut row = Namespace { ties: Some(Arc::new(ties)), ..self.by_name(name).ok_or(NamespaceError::Missing)?.clone() };
+        let row = Namespace { ties: Some(Arc::new(ties)), ..self.by_name(name).ok_or(NamespaceError::Missing)?.clone() };
         if self.is_paused() {
             return Err(NamespaceError::Refused(PAUSED));
         }
-        let mut table = self.converted();
         if let Some(replicas) = anew {
-            table.remove(&row);
-            let max_bytes = self.max_bytes(row.id);
-            (row.id, row.replicas) = (self.next_id()?, replicas);
-            table.max_bytes.extend(max_bytes.map(|max_bytes| (row.id, max_bytes)));
+            let id = self.next_id()?;
+            return Ok(self.with_successor(&row, Namespace { id, first_id: id, replicas, ..row.clone() }));
         }
+        let mut table = self.converted();
         table.rows.retain(|other| other.id != row.id);
         table.rows.insert(table.rows.partition_point(|other| other.id < row.id), row);
         Ok(table)
@@ -244,6 +284,7 @@ impl NamespaceTable {
         let (name, policy) = (name.to_owned(), Policy::Newest);
         table.rows.push(Namespace {
             id,
+            first_id: id,
             name,
             default_ttl_ms,
             durability,
@@ -465,6 +506,7 @@ impl NamespaceTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if self.has_emptied() => ROW_FORMAT_EMPTIED,
             _ if !self.max_bytes.is_empty() => ROW_FORMAT_SIZES,
             _ if self.rows.iter().any(|row| row.ties.is_some()) => ROW_FORMAT_TIES,
             _ if !self.ttl_covers_all.is_empty() => ROW_FORMAT_TTL,
@@ -504,6 +546,9 @@ impl NamespaceTable {
             if format >= ROW_FORMAT_SIZES {
                 put_varint(&mut out, self.max_bytes(row.id).unwrap_or(0));
             }
+            if format >= ROW_FORMAT_EMPTIED {
+                put_varint(&mut out, u64::from(row.first_id));
+            }
         }
         if format >= ROW_FORMAT_REMOVED {
             put_varint(&mut out, self.removed.len() as u64);
@@ -526,7 +571,7 @@ impl NamespaceTable {
     pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_SIZES).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_EMPTIED).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
@@ -562,7 +607,8 @@ impl NamespaceTable {
             ttl_covers_all.extend((format >= ROW_FORMAT_TTL && reader.u8()? != 0).then_some(id));
             let ties = if format >= ROW_FORMAT_TIES { Option::<Ties>::read(&mut reader)?.map(Arc::new) } else { None };
             max_bytes.extend(Some((id, if format >= ROW_FORMAT_SIZES { reader.varint()? } else { 0 })).filter(|(_, bytes)| *bytes > 0));
-            rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database, ties });
+            let first_id = if format >= ROW_FORMAT_EMPTIED { read_id(&mut reader)? } else { id };
+            rows.push(Namespace { id, first_id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database, ties });
         }
         let mut removed = BTreeMap::new();
         for _ in 0..if format >= ROW_FORMAT_REMOVED { reader.varint()? } else { 0 } {
@@ -588,6 +634,32 @@ impl NamespaceTable {
             max_bytes,
             is_converted: format >= ROW_FORMAT_CONVERTED,
         })
+    }
+}
+
+/// The ids that emptied namespaces had before, each with the present one. A core keeps them for the requests that are under way.
+#[derive(Default)]
+pub(crate) struct FormerIds(Vec<(NamespaceId, NamespaceId)>);
+
+impl FormerIds {
+    /// Only the latest are kept, because requests search them. A request that outlives so many emptyings fails.
+    const MAX: usize = 32;
+
+    /// Takes note of the next table. Tables in between may be missing.
+    pub(crate) fn follow(&mut self, before: &NamespaceTable, after: &NamespaceTable) {
+        let now = |id| before.get(id).and_then(|old| after.rows.iter().find(|row| row.first_id == old.first_id)).map(|row| row.id);
+        let known = self.0.iter().copied().chain(before.rows.iter().map(|row| (row.id, row.id)));
+        self.0 = known.filter_map(|(former, id)| Some((former, now(id).filter(|present| *present != former)?))).collect();
+        self.0.drain(..self.0.len().saturating_sub(FormerIds::MAX));
+    }
+
+    #[inline]
+    pub(crate) fn successor(&self, id: NamespaceId) -> Option<NamespaceId> {
+        self.0.iter().find(|(former, _)| *former == id).map(|(_, present)| *present)
+    }
+
+    pub(crate) fn of(&self, id: NamespaceId) -> impl Iterator<Item = NamespaceId> {
+        self.0.iter().filter(move |(_, present)| *present == id).map(|(former, _)| *former)
     }
 }
 
@@ -661,6 +733,70 @@ mod tests {
         for freed in [limited.with_max_bytes("acme", 0).unwrap(), limited.without("acme").unwrap().with(&spec).unwrap()] {
             assert!(limit_of(&freed).is_none() && freed.encode()[0] < 11);
         }
+    }
+
+    fn with_carts() -> NamespaceTable {
+        let (durability, compression, levels) = (Durability::Sync, Compression::Lz4, LevelsAsked::both(Level::One));
+        let spec = NamespaceSpec { name: "carts", default_ttl_ms: 9, durability, compression, levels, replicas: 3 };
+        let table = NamespaceTable::fresh(durability).with_policy(&spec, "siblings".parse().unwrap()).unwrap();
+        table.with_database("carts", Some(4)).unwrap().with_max_bytes("carts", 77).unwrap()
+    }
+
+    #[test]
+    fn an_emptied_namespace_keeps_all_but_its_id() {
+        for name in ["carts", "default"] {
+            let start = with_carts();
+            let (first, mut table) = (start.by_name(name).unwrap(), start.clone());
+            // The ids go on past the first range.
+            for _ in 0..300 {
+                let old_id = table.by_name(name).unwrap().id;
+                let bytes = table.emptied(name, 5).unwrap().encode();
+                table = NamespaceTable::decode(&bytes).unwrap();
+                let row = table.meant_by(first.id).unwrap();
+                assert_eq!((bytes[0], row), (12, &Namespace { id: row.id, replicas: 5, ..first.clone() }));
+                assert_eq!((row.realm(), table.max_bytes(row.id)), (first.realm(), start.max_bytes(first.id)));
+                assert!(row.id > old_id && table.is_removed(old_id) && table.is_removed(first.id) && !table.is_removed(row.id));
+                assert!(table.get(old_id).is_none() && table.rows().is_sorted_by_key(|row| row.id));
+            }
+            assert_eq!(Vec::from_iter(table.rows_by_age().iter().map(|row| &row.name)), ["default", "carts"]);
+        }
+    }
+
+    #[test]
+    fn the_first_id_ends_with_its_namespace() {
+        let table = with_carts().emptied("carts", 3).unwrap();
+        for ended in [table.without("carts").unwrap(), table.with_ties("carts", Ties::default(), Some(3)).unwrap()] {
+            assert!(ended.meant_by(2).is_none() && ended.encode()[0] < 12);
+        }
+        let restored = table.with_ties("default", Ties::default(), Some(3)).unwrap().emptied("default", 3).unwrap();
+        assert!([NAMESPACE_DEFAULT, 4, 5].iter().all(|id| restored.meant_by(*id) == restored.by_name("default")));
+    }
+
+    #[test]
+    fn a_strict_namespace_and_one_with_sinks_are_not_emptied() {
+        let (durability, compression, levels) = (Durability::Sync, Compression::None, LevelsAsked::default());
+        let spec = NamespaceSpec { name: "locks", default_ttl_ms: 0, durability, compression, levels, replicas: 3 };
+        let table = with_carts().with_policy(&spec, Policy::Strict).unwrap();
+        assert!(matches!(table.emptied("locks", 3), Err(NamespaceError::Refused(_))));
+        assert_eq!(table.emptied("nope", 3), Err(NamespaceError::Missing));
+        assert_eq!(table.emptied("carts", 3).unwrap().volume_of(3), table.volume_of(3));
+        for kind in [SinkKind::Region, SinkKind::Archive, SinkKind::Consumer, SinkKind::Loader] {
+            let ties = Ties { sinks: vec![ringkv_regions::ties::Sink { kind, ..Default::default() }], ..Ties::default() };
+            assert_eq!(table.with_ties("carts", ties, None).unwrap().emptied("carts", 3), Err(NamespaceError::Refused(NEEDS_DELETES)));
+        }
+    }
+
+    #[test]
+    fn former_ids_lead_to_the_present_one() {
+        let (mut former, start) = (FormerIds::default(), with_carts());
+        let once = start.emptied("carts", 3).unwrap();
+        let thrice = once.emptied("carts", 3).unwrap().emptied("carts", 3).unwrap();
+        former.follow(&start, &once);
+        former.follow(&once, &thrice);
+        assert_eq!([1, 2, 3, 5].map(|id| former.successor(id)), [None, Some(5), Some(5), None]);
+        assert_eq!(Vec::from_iter(former.of(5)), [2, 3]);
+        former.follow(&thrice, &thrice.without("carts").unwrap());
+        assert_eq!(former.successor(2), None);
     }
 
     #[test]

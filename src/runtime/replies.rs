@@ -35,8 +35,8 @@ pub fn ttl_reply(cell: Option<&Record<'_>>, now_ms: WallMs) -> Reply<'static> {
     }
 }
 
-/// As the wire says it.
+/// A namespace as clients see it, under its first id.
 pub fn wire_namespace(row: &Namespace) -> WireNamespace<'_> {
-    let &Namespace { id, ref name, default_ttl_ms, durability, compression, levels, replicas, .. } = row;
+    let &Namespace { first_id: id, ref name, default_ttl_ms, durability, compression, levels, replicas, .. } = row;
     WireNamespace { id, name, default_ttl_ms, durability, compression, levels, replicas }
 }

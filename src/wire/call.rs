@@ -138,6 +138,9 @@ pub const CANCEL: &[u8] = b"native-cancel";
 /// A word of the catalog: the default time to live of a strict namespace covers all types, and not only puts.
 pub const TTL_COVERS_ALL: &str = "ttl-covers-all";
 
+/// The refusal of `catalog empty` after which a client deletes the keys one by one.
+pub const NEEDS_DELETES: &str =
+    "the keys must be deleted one by one while the namespace has a linked region, an archive or a consumer, and during an upgrade";
 /// The first word of a `namespace_call` that is a `Command::Stamp`. Its keys follow.
 pub(super) const STAMP: &[u8] = b"stamp";
 

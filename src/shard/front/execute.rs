@@ -7,7 +7,7 @@ use ringkv_base::record::{Kind, Record, Token, Version};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_engine::{Batch, EngineError, KeyRef};
 use ringkv_quorum::serving::replicate::BAD_VERSION;
-use ringkv_runtime::answers::shown_after;
+use ringkv_runtime::answers::{JUST_EMPTIED, shown_after};
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::namespaces::{Compression, Durability, Namespace};
 use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply};
@@ -66,7 +66,7 @@ pub(crate) fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, tok
         Command::MultiPut(put) => multi_put(shard, ticket, request, put),
         Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => {
             let table = shard.common.namespaces();
-            let rows: Vec<_> = table.rows().iter().map(|row| shard.shown(row)).collect();
+            let rows: Vec<_> = table.rows_by_age().into_iter().map(|row| shard.shown(row)).collect();
             answer(shard, ticket, &namespaces_reply(&request.command, rows.into()))
         }
         Command::MultiGet { .. }
@@ -177,7 +177,9 @@ pub(super) fn last_of_each_key<'a>(put: &MultiPut<'a>) -> Vec<PutItem<'a>> {
 /// What the node tells about itself, and its namespaces.
 fn info(shard: &Shard) -> String {
     let mut text = shard.common.node.info(&shard.common.io);
-    for row @ Namespace { id, name, default_ttl_ms, durability, compression, levels, .. } in shard.common.namespaces().rows() {
+    for row @ Namespace { first_id: id, name, default_ttl_ms, durability, compression, levels, .. } in
+        shard.common.namespaces().rows_by_age()
+    {
         let compression = match compression {
             Compression::None => "",
             Compression::Lz4 => " compression=lz4",
@@ -223,7 +225,10 @@ impl<'a> Write<'a> {
         deadline: Mono,
     ) -> Option<Write<'a>> {
         let Some(namespace) = shard.common.namespace(request.namespace) else {
-            shard.common.fail(ticket, ErrorCode::NoSuchNamespace, "no namespace of that number");
+            match shard.common.successor(request.namespace) {
+                Some(_) => shard.common.fail(ticket, ErrorCode::Overloaded, JUST_EMPTIED),
+                None => shard.common.fail(ticket, ErrorCode::NoSuchNamespace, "no namespace of that number"),
+            }
             return None;
         };
         let now_ms = shard.common.io.wall_ms();

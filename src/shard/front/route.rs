@@ -13,7 +13,7 @@ use super::strict::route::route_strict;
 use super::{audit, execute, own_keys, perform};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
-use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
+use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Token, Version, core_of, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::Class;
@@ -99,8 +99,8 @@ impl Shard {
             Err(error) => return self.common.fail(&ticket, error.code, error.what),
         };
         if let Err((code, message)) = self.check(&ticket, request) {
-            return match self.common.namespaces().meant_by(request.namespace).filter(|_| code == ErrorCode::NoSuchNamespace) {
-                Some(row) => self.handle_own(ticket, &Request { namespace: row.id, ..request.clone() }),
+            return match self.present_id(&ticket, request.namespace).filter(|_| code == ErrorCode::NoSuchNamespace) {
+                Some(namespace) => self.handle_own(ticket, &Request { namespace, ..request.clone() }),
                 None => self.common.fail(&ticket, code, message),
             };
         }
@@ -148,6 +148,20 @@ impl Shard {
         } else {
             self.pass_on(owner, ticket, form, body)
         }
+    }
+
+    /// The id under which the keys lie that a request means. The gate knows only `meant_by`, so a client may name no other former id.
+    fn present_id(&self, ticket: &Ticket, id: NamespaceId) -> Option<NamespaceId> {
+        let meant = self.common.namespaces().meant_by(id).map(|row| row.id);
+        meant.or_else(|| self.common.successor(id).filter(|_| !matches!(ticket.origin, Origin::Connection(_))))
+    }
+
+    /// The body of a request to an emptied namespace, under the first id. Another core knows that one even if it lacks the latest table.
+    fn under_first_id(&self, form: Form, body: &[u8]) -> Option<Vec<u8>> {
+        let (request, mut frame) = (decode_request(form, body).ok()?, Vec::new());
+        let namespace = self.common.namespaces().get(request.namespace).filter(|row| row.first_id != row.id)?.first_id;
+        encode_request(&mut frame, 0, &Request { namespace, ..request });
+        Some(frame.split_off(ringkv_wire::frame::HEADER_BYTES))
     }
 
     /// Counts a client's request to a namespace that is not strict.
@@ -294,6 +308,8 @@ impl Shard {
 
     pub(super) fn pass_on(self: &Rc<Shard>, owner: u16, ticket: Ticket, form: Form, body: &[u8]) {
         self.common.stats.forwarded();
+        let renamed = if self.common.has_emptied() { self.under_first_id(form, body) } else { None };
+        let body = renamed.as_deref().unwrap_or(body);
         let room = match &ticket.origin {
             Origin::Connection(conn) => conn.try_promise(CHUNK_BYTES),
             _ => None,

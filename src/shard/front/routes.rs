@@ -87,14 +87,14 @@ fn routes_without_vnodes(shard: &Shard, client: IpAddr) -> Routes {
     routes.epoch = shard.cluster.as_ref().map_or(1, |cluster| cluster.epoch());
     routes.takes_call_ids = watcher_of(shard).is_some();
     routes.nodes = nodes(shard, client);
-    for row in table.rows() {
+    for row in table.rows_by_age() {
         let kind = match row.policy {
             Policy::Newest => NamespaceKind::Plain,
             Policy::Strict => NamespaceKind::Strict,
             _ => NamespaceKind::Merging,
         };
         let mut namespace =
-            RouteNamespace::new(row.id, kind, shard.cluster.as_ref().map_or(row.replicas, |cluster| cluster.ring.copies(row)));
+            RouteNamespace::new(row.first_id, kind, shard.cluster.as_ref().map_or(row.replicas, |cluster| cluster.ring.copies(row)));
         namespace.database = row.database;
         namespace.map = table.volume_of(row.id).map(|volume| map_of(shard, volume, KeyMap::clone));
         routes.namespaces.push(namespace);

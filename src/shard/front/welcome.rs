@@ -50,7 +50,7 @@ pub(crate) fn welcome(shard: &Shard, conn: &Conn, id: u64, wants: HelloWants, cl
     }
     encode_reply_part(&mut out, id, &reply);
     let table = shard.common.namespaces();
-    let rows: Vec<_> = table.rows().iter().map(|row| shard.shown(row)).collect();
+    let rows: Vec<_> = table.rows_by_age().into_iter().map(|row| shard.shown(row)).collect();
     encode_reply(&mut out, id, &Reply::NamespaceTerms(rows.into()));
 }
 
