@@ -291,6 +291,8 @@ pub enum Outcome {
     Stamped { version: Version },
     /// The coordinating core is overloaded. Only the driver produces this outcome.
     Overloaded,
+    /// The namespace was emptied before the request had stored anything. It may be repeated.
+    Emptied,
     /// `Get::cell` is the answer.
     Read,
     /// Too few replicas are reachable for the level. A put has sent nothing to be stored. `version` is set if the put had one.

@@ -171,17 +171,18 @@ impl Cluster {
         node == self.me || self.links.is_reachable(node) && !self.ring.is_away(node)
     }
 
-    pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
+    pub fn set_namespaces(self: &Rc<Cluster>, table: Arc<NamespaceTable>) {
         let before = self.namespaces();
         let ids = self.ring.set_factors(&before, &table);
         self.common.set_namespaces(table.clone());
         for id in ids.into_iter().filter(|id| before.get(*id) != table.get(*id)) {
             self.set_repair_pairs_of(id..=id);
         }
+        self.requests.on_emptied(self);
     }
 
     /// Tells every core the namespaces as they are now.
-    pub fn publish_namespaces(&self, table: Arc<NamespaceTable>) {
+    pub fn publish_namespaces(self: &Rc<Cluster>, table: Arc<NamespaceTable>) {
         self.tell_namespaces(&table);
         self.set_namespaces(table);
     }

@@ -328,15 +328,24 @@ impl Get {
         }
     }
 
+    /// Ends the get, because its namespace was emptied.
+    pub fn on_emptied(&mut self, turn: &mut Turn<'_>) {
+        self.abandon(turn, Outcome::Emptied);
+    }
+
+    /// Waits for no replica any more.
+    fn abandon(&mut self, turn: &mut Turn<'_>, outcome: Outcome) {
+        self.owing.iter().for_each(|at| self.give_up(turn, at));
+        self.owing = Set::default();
+        if self.phase != Phase::Over {
+            self.end(turn, outcome);
+        }
+    }
+
     /// Time passed: the deadline, replicas slower than they use to be, replicas to be asked again.
     pub fn on_tick(&mut self, turn: &mut Turn<'_>) {
         if turn.now >= self.start.deadline {
-            self.owing.iter().for_each(|at| self.give_up(turn, at));
-            self.owing = Set::default();
-            if self.phase != Phase::Over {
-                self.end(turn, Outcome::DeadlinePassed);
-            }
-            return;
+            return self.abandon(turn, Outcome::DeadlinePassed);
         }
         if self.phase == Phase::Over {
             return;

@@ -10,6 +10,7 @@ use crate::topology::Topology;
 use ringkv_base::record::Version;
 use ringkv_base::time::{HLC_COUNTER_BITS, Mono};
 use ringkv_wire::peer::{Holds, Refusal, Road};
+use std::time::Duration;
 
 /// The parameters of a put. The driver keeps its record.
 #[derive(Clone, Copy, Debug)]
@@ -329,6 +330,22 @@ impl Put {
         for at in self.behind.due(turn.now).iter() {
             let to = self.start.roster.nodes[at];
             turn.out.push(if self.phase == Phase::Asking { Effect::AskClock { to } } else { Effect::Store { to, road: Road::Put } });
+        }
+    }
+
+    /// The namespace was emptied. A put that was sent has at most `grace` left to complete under the old id.
+    ///
+    /// It never moves to the new id by itself. Another try of it may have been acknowledged before the emptying, and only the client
+    /// knows that.
+    pub fn on_emptied(&mut self, turn: &mut Turn<'_>, grace: Duration) {
+        match self.phase {
+            Phase::Over => {}
+            // Clocks belong to no namespace.
+            Phase::Asking if self.start.stamp_only => {}
+            Phase::Asking => self.end(turn, Outcome::Emptied),
+            // Hints under the old id would only be dropped.
+            Phase::Storing if self.answered => self.phase = Phase::Over,
+            Phase::Storing => self.start.deadline = self.start.deadline.min(turn.now.plus(grace)),
         }
     }
 

@@ -11,6 +11,7 @@ mod scan;
 mod serve;
 mod sweep;
 mod sync;
+mod under_way;
 
 use crate::cluster::Cluster;
 use ringkv_base::limits::MULTI_BYTES_MAX;
@@ -31,6 +32,7 @@ pub struct Merging {
     keys: Rc<open::OpenKeys>,
     /// Commands of a key take effect in the order in which they came.
     order: Rc<KeyLocks>,
+    under_way: under_way::UnderWay,
     /// Large answers that are not sent yet.
     large: Rc<Budget>,
     pub figures: figures::Figures,
@@ -52,6 +54,7 @@ impl Merging {
             cluster: cluster.cloned(),
             keys: open::OpenKeys::new(common, seed, memory_bytes / OPEN_SHARE),
             order: KeyLocks::new(seed),
+            under_way: under_way::UnderWay::default(),
             large: Budget::new(MULTI_BYTES_MAX),
             figures: figures::Figures::default(),
         }

@@ -19,7 +19,8 @@ use ringkv_runtime::replies::remaining;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::call::{Item, encode_called, items};
 use ringkv_wire::command::{Command, Condition, ErrorCode, Reply, Request, TTL_NEVER, Value};
-use ringkv_wire::native::{Form, decode_request, encode_reply};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, decode_request, encode_reply, encode_request};
 use ringkv_wire::peer::{Head, Message, Refusal};
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
@@ -64,16 +65,17 @@ impl Merging {
     }
 
     async fn answer_request(&self, ticket: &Ticket, form: Form, body: &[u8]) -> Result<(), Failure> {
-        let request = decode_request(form, body).expect("decoded once before");
-        let (deadline, vnode) = (self.deadline(request.deadline_ms), self.vnode_asked(&request));
-        let mut forwarded = None;
-        if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.store.gives_dots(request.namespace, vnode)) {
-            forwarded = Box::pin(self.forward(cluster, &request, Errand::Forward { form, id: ticket.id, body }, deadline)).await?;
-        }
-        let (frames, _reservation) = match forwarded {
-            Some(frames) => (frames, None),
-            None => self.carry_out(&request, ticket.id, deadline).await?,
+        let mut request = decode_request(form, body).expect("decoded once before");
+        let (deadline, mut listed) = (self.deadline(request.deadline_ms), self.under_way.list(request.namespace));
+        let (frames, _reservation) = loop {
+            request.namespace = listed.await_turn(self).await;
+            match self.frames_for(&request, ticket.id, deadline).await {
+                // What this try has written is gone with the old id, so the next one does not write twice.
+                Err(_) if self.successor(request.namespace).is_some() => {}
+                frames => break frames?,
+            }
         };
+        drop(listed);
         // A write such as a pop has happened, so it is neither run again nor refused.
         let has_written = || request.command.may_write();
         match ticket.origin {
@@ -91,6 +93,17 @@ impl Merging {
         Ok(())
     }
 
+    /// One try of a request, here or at a replica.
+    async fn frames_for(&self, request: &Request<'_>, id: u64, deadline: Mono) -> Result<Frames, Failure> {
+        if let Some(cluster) =
+            self.cluster.as_ref().filter(|cluster| !cluster.store.gives_dots(request.namespace, self.vnode_asked(request)))
+            && let Some(frames) = Box::pin(self.forward(cluster, request, id, deadline)).await?
+        {
+            return Ok((frames, None));
+        }
+        self.carry_out(request, id, deadline).await
+    }
+
     fn vnode_asked(&self, request: &Request<'_>) -> u32 {
         match &request.command {
             Command::Scan(scan) => scan.vnode,
@@ -99,15 +112,12 @@ impl Merging {
     }
 
     /// Asks the first owner that takes the request. A write is not asked twice where it may have happened. None: this node is an owner now.
-    async fn forward(
-        &self,
-        cluster: &Rc<Cluster>,
-        request: &Request<'_>,
-        errand: Errand<'_>,
-        deadline: Mono,
-    ) -> Result<Option<Vec<u8>>, Failure> {
-        let vnode = self.vnode_asked(request);
+    async fn forward(&self, cluster: &Rc<Cluster>, request: &Request<'_>, id: u64, deadline: Mono) -> Result<Option<Vec<u8>>, Failure> {
+        let (vnode, mut frame) = (self.vnode_asked(request), Vec::new());
+        encode_request(&mut frame, id, request);
+        let errand = Errand::Forward { form: Form::from(request), id, body: &frame[HEADER_BYTES..] };
         while !cluster.store.gives_dots(request.namespace, vnode) {
+            self.check_not_emptied(request.namespace)?;
             let roster = cluster.ring.roster(request.namespace, self.first_token(vnode));
             if !roster.owners().iter().any(|node| cluster.is_alive(*node)) {
                 return Err(Failure::unavailable((1, 0)));
@@ -160,6 +170,8 @@ impl Merging {
         let failure = match self.carry_out(&request, id, self.deadline(head.deadline_ms)).await {
             Ok((frames, _)) if frames.len() <= FRAME_BYTES_MAX => return Ok(frames),
             Ok(_) => Failure::new(ErrorCode::TooLarge, "the answer is over 16 MiB; use SSCAN or HSCAN"),
+            // The sender begins again under the new id. If this node did so, both might.
+            Err(_) if self.successor(namespace).is_some() => return Err(Refusal::NotReplica),
             Err(failure) => failure,
         };
         let mut frames = Vec::new();

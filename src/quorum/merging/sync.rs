@@ -13,6 +13,7 @@ use ringkv_conflict::compare::{self, Differences, RANGES_MAX};
 use ringkv_conflict::state::ShareCell;
 use ringkv_engine::{EngineError, KeyRef};
 use ringkv_io::within;
+use ringkv_runtime::answers::JUST_EMPTIED;
 use ringkv_runtime::errand::Errand;
 use ringkv_wire::command::{ErrorCode, Level};
 use ringkv_wire::peer::{Head, Refusal};
@@ -44,8 +45,13 @@ impl Merging {
         self.cluster.as_ref().is_some_and(|cluster| cluster.sinks.stamp(namespace) != 0)
     }
 
-    /// The vnode has not left this node since the key was opened.
+    pub(super) fn check_not_emptied(&self, namespace: NamespaceId) -> Result<(), Failure> {
+        self.successor(namespace).map_or(Ok(()), |_| Err(Failure::new(ErrorCode::Overloaded, JUST_EMPTIED)))
+    }
+
+    /// The vnode has not left this node since the key was opened, and the namespace was not emptied.
     pub(super) fn check_tenure(&self, key: KeyRef<'_>, open: &OpenKey) -> Result<(), Failure> {
+        self.check_not_emptied(key.namespace)?;
         let vnode = self.engine.vnode_of(key);
         let is_here = |cluster: &Rc<Cluster>| {
             cluster.store.gives_dots(key.namespace, vnode) && self.engine.tenure(key.namespace, vnode) == open.tenure

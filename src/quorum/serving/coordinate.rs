@@ -37,14 +37,18 @@ use std::time::Duration;
 
 /// The requests in flight are checked for hedges, retries and deadlines at most this often.
 const TICK_MIN: Duration = Duration::from_micros(200);
+/// A put ends this long after its namespace was emptied. A client has few retries, and would spend them at once on nodes that are about
+/// to learn the same.
+const EMPTIED_GRACE: Duration = Duration::from_millis(200);
 /// How many tasks of one core may wait in `ask_by`.
 const ASKS_MAX: usize = RUNNING_MAX;
 
 impl Requests {
     pub(crate) fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
         if self.running.get() >= RUNNING_MAX {
-            return refuse(cluster, then);
+            return refuse(cluster, then, Outcome::Overloaded);
         }
+        let what = &Begin { namespace: cluster.successor(what.namespace).unwrap_or(what.namespace), ..*what };
         let roster = cluster.ring.roster(what.namespace, what.token);
         let start = GetStart { roster, levels: what.levels.local(), deadline: what.deadline, planted: cluster.planted };
         let mut out = self.spare.take();
@@ -55,7 +59,10 @@ impl Requests {
 
     pub(crate) fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: &BeginPut<'_>, then: Then) {
         if self.running.get() >= RUNNING_MAX {
-            return refuse(cluster, then);
+            return refuse(cluster, then, Outcome::Overloaded);
+        }
+        if cluster.successor(what.namespace).is_some() && !put.stamp_only {
+            return refuse(cluster, then, put.version.map_or(Outcome::Emptied, |version| Outcome::Unknown { version, why: None }));
         }
         let start = PutStart {
             roster: cluster.ring.roster(what.namespace, what.token),
@@ -525,6 +532,30 @@ impl Requests {
         }
     }
 
+    /// Ends the requests of namespaces that were just emptied. A get begins again in another slot, so no answer under the old id counts.
+    pub(crate) fn on_emptied(&self, cluster: &Rc<Cluster>) {
+        for id in self.ids(|running| cluster.successor(running.namespace).is_some()) {
+            let Some(mut running) = self.take(id) else { continue };
+            let (mut out, mut then) = (self.spare.take(), Then::Nothing);
+            match &mut running.machine {
+                Machine::Put(put) => {
+                    // The command of a share begins again on this node.
+                    let grace = if let What::Share { .. } = running.stored { Duration::ZERO } else { EMPTIED_GRACE };
+                    cluster.turn(&mut out, |turn| put.on_emptied(turn, grace));
+                }
+                Machine::Get(get) => {
+                    std::mem::swap(&mut then, &mut running.then);
+                    cluster.turn(&mut out, |turn| get.on_emptied(turn));
+                }
+            }
+            let (key, &Running { namespace, token, levels, deadline, .. }) = (running.bytes[..running.key_len].to_vec(), &*running);
+            self.carry_out(cluster, id, running, out);
+            if !matches!(then, Then::Nothing) {
+                self.begin_get(cluster, &Begin { namespace, token, key: &key, levels, deadline }, then);
+            }
+        }
+    }
+
     fn ids(&self, is_it: impl Fn(&Running) -> bool) -> Vec<RequestId> {
         let slots = self.slots.borrow();
         let running = (0u32..).zip(slots.iter()).filter(|(_, slot)| slot.running.as_deref().is_some_and(&is_it));
@@ -601,14 +632,14 @@ fn hear(cluster: &Rc<Cluster>, running: &mut Running, from: From, message: &Mess
     cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &Message::Refused { why: Refusal::Overloaded }));
 }
 
-/// Refuses a request because too many are in flight.
-fn refuse(cluster: &Cluster, then: Then) {
+/// Ends a request that has not begun.
+fn refuse(cluster: &Cluster, then: Then, outcome: Outcome) {
     match then {
         Then::Nothing => {}
-        Then::Wake(waiting) => waiting.end(Outcome::Overloaded),
+        Then::Wake(waiting) => waiting.end(outcome),
         Then::Reply { ticket, .. } => {
             cluster.admit.end();
-            cluster.answer_outcome(&ticket, Outcome::Overloaded);
+            cluster.answer_outcome(&ticket, outcome);
         }
     }
 }

@@ -170,6 +170,7 @@ impl Cluster {
             }
             Outcome::BadVersion { .. } => self.refuse_version(ticket),
             Outcome::Overloaded => self.fail(ticket, ErrorCode::Overloaded, "too many requests are in flight"),
+            Outcome::Emptied => self.fail(ticket, ErrorCode::Overloaded, ringkv_runtime::answers::JUST_EMPTIED),
             Outcome::Read => unreachable!("a get's answer has its cell"),
         }
     }

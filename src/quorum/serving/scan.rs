@@ -112,6 +112,7 @@ pub(crate) async fn list_at(cluster: &Rc<Cluster>, level: Level, wanted: &PageWa
     let vnode = vnode_of(wanted.first, cluster.node.vnodes);
     let broken = RefCell::new(Vec::new());
     while cluster.io.now() < deadline {
+        let wanted = &PageWanted { namespace: cluster.successor(wanted.namespace).unwrap_or(wanted.namespace), ..wanted.clone() };
         let (topology, roster) = (cluster.topology(), cluster.ring.roster(wanted.namespace, wanted.first));
         let need = if Planted::ScanAsksOneReplica.is_in(cluster.planted) { 1 } else { roster.readers(level) };
         let mut owners = roster.owners().to_vec();
@@ -133,6 +134,7 @@ pub(crate) async fn list_at(cluster: &Rc<Cluster>, level: Level, wanted: &PageWa
                         broken.borrow_mut().push(node);
                         break;
                     }
+                    Err(_) if cluster.successor(wanted.namespace).is_some() => break,
                     Err(_) => cluster.io.sleep(BEHIND_RETRY).await,
                 }
             }
