@@ -68,6 +68,12 @@ impl Replicas<'_> {
         self.need(level, Access::Write).is_met(up(self.owners), up(self.pending.unwrap_or_default()))
     }
 
+    /// Whether some nodes are a majority of the owners, or of the pending owners.
+    pub fn has_majority(&self, is_among: impl Fn(u16) -> bool) -> bool {
+        let has = |group: &[u16]| group.iter().filter(|node| is_among(**node)).count() >= majority(group.len());
+        has(self.owners) || self.pending.is_some_and(has)
+    }
+
     /// Everybody a write is sent to, each once.
     pub fn everybody(&self) -> impl Iterator<Item = u16> + '_ {
         let new = self.pending.unwrap_or_default().iter().filter(|node| !self.owners.contains(node));
@@ -104,6 +110,13 @@ mod tests {
         assert_eq!(moving.everybody().collect::<Vec<u16>>(), [1, 2, 4]);
         let quorum = moving.need(Level::Quorum, Access::Write);
         assert!(quorum.is_met(2, 2) && !quorum.is_met(2, 1) && !quorum.is_met(1, 3));
+    }
+
+    #[test]
+    fn a_majority_of_either_group_counts() {
+        let moving = Replicas { owners: &[1, 2, 3], pending: Some(&[1, 2, 4]) };
+        let has = |nodes: &[u16]| moving.has_majority(|node| nodes.contains(&node));
+        assert!(has(&[1, 3]) && has(&[1, 4]) && !has(&[3, 4]) && !has(&[1]));
     }
 
     #[test]

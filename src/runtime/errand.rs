@@ -51,6 +51,8 @@ pub enum Errand<'a> {
     Sizes { report: &'a [u8] },
     /// Hear these lives (`ringkv_cluster::standing`). It is sent from `STANDING_VERSION` on.
     Lives { lives: &'a [u8] },
+    /// Confirm that the node has stored the removal of this id, and that no core serves it any more. It is sent from `EMPTYING_VERSION` on.
+    ConfirmRemoval { namespace: NamespaceId },
 }
 
 impl Errand<'_> {
@@ -70,6 +72,7 @@ impl Errand<'_> {
             Errand::Usage { report } => [&[14], report].concat(),
             Errand::Sizes { report } => [&[15], report].concat(),
             Errand::Lives { lives } => [&[16], lives].concat(),
+            Errand::ConfirmRemoval { namespace } => [&[17][..], &namespace.to_le_bytes()].concat(),
             Errand::List { question } => [&[10], question].concat(),
             Errand::Compare { namespace, key, above, knows_link, question } => {
                 let above = above | if knows_link { KNOWS_LINK } else { 0 };
@@ -102,6 +105,7 @@ impl Errand<'_> {
             14 => Errand::Usage { report: reader.rest() },
             15 => Errand::Sizes { report: reader.rest() },
             16 => Errand::Lives { lives: reader.rest() },
+            17 => Errand::ConfirmRemoval { namespace: reader.u32()? },
             1 => {
                 let (namespace, above, key) = (reader.u32()?, reader.u64()?, reader.bytes()?);
                 Errand::Compare { namespace, key, above: above & !KNOWS_LINK, knows_link: above >= KNOWS_LINK, question: reader.rest() }

@@ -11,7 +11,7 @@ use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::size_limits;
 use crate::front::strict::{convert, opening};
-use crate::front::{cells, for_redis, session, welcome};
+use crate::front::{cells, emptying, for_redis, session, welcome};
 use crate::warm_ups::WarmUps;
 use ringkv_base::limits::{IDLE_TICK_MS, PEER_VERSION_MIN, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
@@ -619,6 +619,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::DecideNamespaces { bytes }) => {
                         shard.cluster.iter().for_each(|cluster| namespace_changes::answer_about_namespaces(cluster, &ticket, head, bytes));
                     }
+                    Ok(Errand::ConfirmRemoval { namespace }) => emptying::confirm_removal(&shard, ticket, namespace),
                     Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| stalls::tell_progress(cluster, &ticket)),
                     Ok(Errand::Announcement) => {
                         shard.cluster.iter().for_each(|cluster| ringkv_quorum::metadata::announce::give(cluster, &ticket))
@@ -656,6 +657,10 @@ async fn cut_connections(shard: Rc<Shard>) {
 }
 
 async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
+    // A namespace may have been emptied while this node was away. A silent node delays the start by at most a second.
+    if let Some(cluster) = shard.cluster.as_ref().filter(|cluster| cluster.topology().is_founded()) {
+        cluster.spread_namespaces().await;
+    }
     if shard.cluster.is_none() {
         shard.redis.load().await?;
         match either(Box::pin(open_partitions(shard)), read_mail_meanwhile(shard, plan)).await {

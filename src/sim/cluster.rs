@@ -40,6 +40,8 @@ mod directed;
 #[cfg(test)]
 mod emptied_tests;
 #[cfg(test)]
+mod emptying_tests;
+#[cfg(test)]
 mod floor_tests;
 #[cfg(test)]
 mod founding_tests;

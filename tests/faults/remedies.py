@@ -34,6 +34,37 @@ def replicas_change() -> None:
     for node in nodes:
         check_all(node, KEYS)
     assert "moves: 32 MiB/s" in nodes[2].restart().tool("cluster", "rate")
+    await_settled(nodes)
+    nodes[0].tool("ns", "alter", "default", "--replicas", 1)
+    await_settled(nodes)
+    listed = nodes[0].tool("ns", "list")
+    nodes[1].tool("ns", "empty", "default", "--yes")
+    assert nodes[0].tool("ns", "list") == listed and "replicas=1" in listed and nodes[2].tool("scan") == ""
+
+
+@scope()
+def clients_go_on() -> None:
+    """A native client and one of the Redis port keep their connections. A user needs the rights to list and delete all keys."""
+    node, password = Node("--memory", "128MiB", "--vnodes", 16).ready(), new_path("password")
+    node.tool("ns", "create", "likes", "--on-conflict", "crdt", "--redis-database", 3)
+    native, redis, listed = node.client(), node.redis(), node.tool("ns", "list")
+    keys = [b"key%d" % number for number in range(20)]
+    redis.call("select 3")
+    for _ in range(2):
+        native.multi_put([(key, b"old") for key in keys])
+        assert redis.call("incr page") == b"1"
+        for name in ("default", "likes"):
+            node.tool("ns", "empty", name, "--yes")
+        assert not any(native.get(key) for key in keys) and node.tool("ns", "list") == listed
+    native.put(b"new", b"value")
+    assert node.restart().tool("scan").strip() == "new"
+    password.write_text("word")
+    for rules, code in {"ns:likes ~* +@all": 1, "~* +scan": 1, "~* +del": 1, "%R~* +@all": 1, "ns:default ~* +scan +del": 0}.items():
+        node.redis().call(f"acl setuser app reset on >word {rules}")
+        ended = attempt(built(), "ns", "empty", "default", "--yes", "--port", node.port, "--user", "app", "--secret-file", password)
+        assert (ended.returncode, bool(node.tool("scan"))) == (code, bool(code)), (rules, ended)
+    log = node.data / "audit" / "changes.log"
+    wait_for("the audit log has the order", lambda: '"user":"app","from":"127.0.0.1","what":"namespace empty default"' in log.read_text())
 
 
 @scope()
@@ -67,6 +98,7 @@ def one_namespace() -> None:
 
 def test(_: argparse.Namespace) -> None:
     replicas_change()
+    clients_go_on()
     one_namespace()
 
 

@@ -72,17 +72,20 @@ def dead_node() -> None:
     for node in nodes:
         wait_for("all nodes are heard", partial(hears_all, node))
     name = f"node 3 at {lost.host}:{lost.port}"
+    lost.tool("ns", "create", "single", "--replicas", 1)
+    lost.tool("ns", "alter", "default", "--default-level", "one")
+    lost.tool("put", "old", "value", "--level", "all")
     # A slow start may have left lines.
     for node in others:
         node.log_start = node.log.stat().st_size
     lost.kill()
     for node in others:
         node.await_line(f"{name} is down")
-    # Keys that only the dead node has would come back.
-    refused = attempt(built(), "ns", "empty", "default", "--yes", "--port", others[0].port)
-    assert refused.returncode == 1 and "--level quorum" in refused.stderr, refused
-    others[0].tool("ns", "empty", "default", "--yes", "--level", "quorum")
-    lost.restart()
+    others[0].tool("ns", "empty", "default", "--yes")
+    # The dead node alone is a quorum of some keys.
+    warned = attempt(built(), "ns", "empty", "single", "--yes", "--port", others[0].port)
+    assert warned.returncode == 1 and "is decided" in warned.stderr and warned.stderr.strip().endswith(": 3"), warned
+    assert lost.restart().client().get(b"old") is None
     for node in others:
         node.await_line(f"(?s){name} is down.*{name} is up again")
 

@@ -106,6 +106,7 @@ fn change_of_catalog(words: &[&[u8]]) -> Option<String> {
         Catalog::Database => named("alter", &["database"]),
         Catalog::MaxSize => named("alter", &["max_size"]),
         Catalog::Remove => named("remove", &[]),
+        Catalog::Empty => named("empty", &[]),
         Catalog::ChoosePort => Some(format!("choose what the Redis Cluster port shows: {}", shown(words[1]))),
         // The log leaves its text out.
         Catalog::Function => Some(format!("{} the merge function {}", if words.len() == 3 { "store" } else { "remove" }, shown(words[1]))),

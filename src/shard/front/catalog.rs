@@ -4,7 +4,7 @@ use super::operations::{Catalog, CatalogRow};
 use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
-use super::{cells, max_size};
+use super::{cells, emptying, max_size};
 use ringkv_base::drill;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::Mono;
@@ -59,15 +59,19 @@ pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Ta
         shard.common.store_namespaces(&table, shard.common.engine.stamp(shard.now_ms())).await?;
         shard.publish_namespaces(Arc::new(table));
     }
-    // Mail is read in order: a core that answers a ping knows the table.
-    let ping = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command: Command::Ping };
-    while let Err((ErrorCode::Overloaded, _)) = shard.ask_all(&Ticket { origin: Origin::Nobody, id: 0 }, &ping).wait().await {
-        shard.common.io.sleep(AGAIN).await;
-    }
+    await_cores(shard).await;
     if let Some(cluster) = &shard.cluster {
         cluster.spread_namespaces().await;
     }
     Ok(())
+}
+
+/// Waits until all cores use the table of core 0. Mail is read in order: a core that answers a ping knows the table.
+pub(super) async fn await_cores(shard: &Rc<Shard>) {
+    let ping = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command: Command::Ping };
+    while let Err((ErrorCode::Overloaded, _)) = shard.ask_all(&Ticket { origin: Origin::Nobody, id: 0 }, &ping).wait().await {
+        shard.common.io.sleep(AGAIN).await;
+    }
 }
 
 /// The groups of strict namespaces are founded only when all nodes answer.
@@ -104,7 +108,7 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
     match CatalogRow::of(words).ok_or_else(|| Failure::new(ErrorCode::BadRequest, UNKNOWN_WORDS))?.operation {
         Catalog::Routing | Catalog::Cells => unreachable!("these were answered before"),
         Catalog::Policies => {
-            let rows: Vec<_> = table.rows().iter().filter(|row| row.policy != Policy::Newest).collect();
+            let rows: Vec<_> = table.rows_by_age().into_iter().filter(|row| row.policy != Policy::Newest).collect();
             out.array(rows.len());
             for row in rows {
                 out.array(3);
@@ -137,6 +141,7 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
         Catalog::Snapshots => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
         Catalog::Compare => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
         Catalog::Remove => change_catalog(shard, deadline, &|table| table.without(name)).await?,
+        Catalog::Empty => Box::pin(emptying::empty(shard, name, deadline)).await?,
         Catalog::Database => {
             let database = free_database(shard, words[2]).await?;
             change_catalog(shard, deadline, &|table| table.with_database(name, database)).await?;

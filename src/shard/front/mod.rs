@@ -7,6 +7,7 @@ pub(crate) mod census;
 pub(crate) mod clustered;
 mod compare;
 mod counting;
+pub(crate) mod emptying;
 pub(crate) mod execute;
 pub(crate) mod for_redis;
 pub(crate) mod gather;

@@ -28,6 +28,8 @@ pub(super) const SNAPSHOTS: Option<Need> = need("save", &rights::CLUSTER);
 pub(super) const OPERATES: Option<Need> = need("config|set", &rights::CLUSTER);
 const REMOVES: Option<Need> = need("config|set", &rights::CLUSTER_WRITES);
 const COPIES_NAMESPACE: Option<Need> = need("save", &rights::NAMESPACE_BACKUP);
+pub(super) const LISTS_NAMESPACE: Option<Need> = need("scan", &rights::ALL_READS);
+const DELETES_ALL_KEYS: Option<Need> = need("del", &rights::ALL_WRITES);
 const FILLS_NAMESPACE: Option<Need> = need("config|set", &rights::ALL_WRITES);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,7 @@ pub(super) enum Catalog {
     Create,
     Database,
     Remove,
+    Empty,
     MaxSize,
     MaxSizes,
     Snapshots,
@@ -74,6 +77,8 @@ static CATALOG: &[CatalogRow] = &[
     row("create", 2..=usize::MAX, Catalog::Create, OPERATES),
     row("database", 3..=3, Catalog::Database, OPERATES),
     row("remove", 2..=2, Catalog::Remove, REMOVES),
+    // It needs `LISTS_NAMESPACE` too, as deleting the keys one by one does.
+    row("empty", 2..=2, Catalog::Empty, DELETES_ALL_KEYS),
     row("max-size", 3..=3, Catalog::MaxSize, OPERATES),
     row("max-sizes", 1..=1, Catalog::MaxSizes, ANY_USER),
     row("snapshots", 1..=4, Catalog::Snapshots, SNAPSHOTS),

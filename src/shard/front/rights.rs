@@ -3,7 +3,9 @@
 //! A request counts as the command of Redis that does the same, so one set of rules holds for all ports.
 
 use super::audit::change_of;
-use super::operations::{ANY_USER, Catalog, CatalogRow, MONITORS, Need, OPERATES, SNAPSHOTS, need_of_cells, need_of_cluster};
+use super::operations::{
+    ANY_USER, Catalog, CatalogRow, LISTS_NAMESPACE, MONITORS, Need, OPERATES, SNAPSHOTS, need_of_cells, need_of_cluster,
+};
 use super::route::RequestFrame;
 use super::shard::Shard;
 use ringkv_acl::commands::row_named;
@@ -113,6 +115,10 @@ impl Gate<'_> {
             Command::Cluster { words } => self.meet(words::parse(words).as_ref().map_or(MONITORS, need_of_cluster), None),
             Command::Catalog { words } => {
                 let row = CatalogRow::of(words);
+                if let Some(row) = row.filter(|row| row.operation == Catalog::Empty) {
+                    let name = String::from_utf8_lossy(words[1]);
+                    return [LISTS_NAMESPACE, row.need(words)].into_iter().try_for_each(|need| self.meet(need, Some(&name)));
+                }
                 match row.filter(|row| row.operation == Catalog::Cells).and_then(|_| Ask::decode(&words[2..].concat()).ok()) {
                     Some(ask) => {
                         let (need, namespace) = need_of_cells(&table, &ask);

@@ -17,7 +17,7 @@ pub(crate) const PLAN_KEPT: &str = "plan came true";
 pub(crate) const COPIES: &str = "replicas of a namespace decided";
 pub(crate) const RATE: &str = "rate decided";
 const SCRUB: &str = "scrub ordered";
-/// The namespaces that the operator creates, alters and removes. No client uses them.
+/// The namespaces that the operator creates, alters, empties and removes. No client uses them.
 const SPARE_NAMES: [&str; 3] = ["one", "two", "three"];
 const FUNCTION: &str = "return VALUES[1]";
 
@@ -31,6 +31,7 @@ pub(crate) async fn send(quiet: &mut Quiet, words: &str) -> Result<Result<Answer
             return quiet.ask(0, Command::Catalog { words: vec![b"remove", name.as_bytes()].into() }).await;
         }
         ["ns", "remove", name] => vec!["remove", name],
+        ["ns", "empty", name] => vec!["empty", name],
         ["ns", "alter", name, compression] => {
             let compression = Some(if compression == "lz4" { Compression::Lz4 } else { Compression::None });
             let change = NamespaceChange { name, default_ttl_ms: None, durability: None, compression, levels: LevelsAsked::default() };
@@ -85,7 +86,8 @@ impl Run {
             0 | 1 => (format!("rack {node} {}", any_of(&mut self.prng, &["-", "rack0", "rack1", "rack2"])), RACK),
             2 => ("rebalance".to_owned(), REBALANCE),
             3 => ("repair".to_owned(), REPAIR),
-            4..7 => (format!("ns create {name} {}", self.draw_namespace()), NAMESPACE),
+            4 | 5 => (format!("ns create {name} {}", self.draw_namespace()), NAMESPACE),
+            6 => (format!("ns empty {name}"), NAMESPACE),
             7 => (format!("ns remove {name}"), NAMESPACE),
             8 => {
                 (format!("ns alter {} {}", any_of(&mut self.prng, &[name, "default"]), any_of(&mut self.prng, &["lz4", "none"])), NAMESPACE)
@@ -132,8 +134,7 @@ mod tests {
         ("cluster scrub", Some("\"scrub\"")),
         ("cluster damage", None),
         ("cluster accept-loss", Some("\"accept-loss\"")),
-        // It is a client that scans and deletes.
-        ("ns empty", None),
+        ("ns empty", Some("\"ns empty {name}")),
         ("ns list", None),
         ("ns create", Some("\"ns create {name}")),
         ("ns alter", Some("\"ns alter {}")),
