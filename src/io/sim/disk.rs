@@ -14,6 +14,7 @@ use super::faults::Stats;
 use crate::driver::op::{Entry, OpenHow};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::prng::Prng;
+use ringkv_base::time::Mono;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Component, Path};
@@ -95,8 +96,10 @@ struct FileBody {
     cached: Content,
     durable: Content,
     changes: VecDeque<(u64, Change)>,
-    /// A read over one of these offsets fails.
+    /// A read over one of these offsets fails. A write there ends that, because a disk then takes a spare sector.
     unreadable: Vec<u64>,
+    /// When each block was written last, unless it was all zeros.
+    written_at: Vec<Option<Mono>>,
 }
 
 #[derive(Clone, Default)]
@@ -151,6 +154,8 @@ pub(super) struct Disk {
     pub(super) capacity_blocks: u64,
     /// A block that is written over takes another one, and gives its own back only then (btrfs; XFS where files share blocks).
     pub(super) copies: bool,
+    /// The time of the operation that is being carried out.
+    pub(super) now: Mono,
     seq: u64,
     zero: Block,
 }
@@ -166,6 +171,7 @@ impl Disk {
             used_blocks: 0,
             capacity_blocks: u64::MAX,
             copies: false,
+            now: Mono(0),
             seq: 0,
             zero: Rc::from(&ZERO[..]),
         };
@@ -370,9 +376,13 @@ impl Disk {
         self.seq += 1;
         let seq = self.seq;
         let end = ((first + blocks.len()) * BLOCK_BYTES) as u64;
+        let (now, zero) = (self.now, self.zero.clone());
         let file = self.file_mut(ino);
+        file.unreadable.retain(|bad| !((first * BLOCK_BYTES) as u64..end).contains(bad));
+        file.written_at.resize(file.written_at.len().max(first + blocks.len()), None);
         let mut fresh = 0;
         for (at, block) in blocks.iter().enumerate() {
+            file.written_at[first + at] = block.as_ref().filter(|block| !Rc::ptr_eq(block, &zero)).map(|_| now);
             fresh += u64::from(file.cached.put(first + at, block.clone()).is_none());
         }
         file.cached.bytes = file.cached.bytes.max(end);
@@ -463,6 +473,31 @@ impl Disk {
 impl Disk {
     pub(super) fn spoil(&mut self, path: &Path, offset: u64) -> io::Result<()> {
         self.find(path).map(|ino| self.file_mut(ino).unreadable.push(offset))
+    }
+
+    pub(super) fn cut(&mut self, path: &Path, bytes: u64) -> io::Result<()> {
+        let ino = self.open(path, OpenHow::Read)?;
+        self.resize(ino, bytes);
+        self.sync(ino, self.mark());
+        self.close(ino);
+        Ok(())
+    }
+
+    pub(super) fn lose(&mut self, path: &Path) -> io::Result<()> {
+        if let Ok(entries) = self.list(path) {
+            entries.iter().try_for_each(|entry| self.lose(&path.join(&entry.name)))?;
+            self.sync_dir(path, self.mark())?;
+            self.remove_dir(path)?;
+        } else {
+            self.unlink(path)?;
+        }
+        self.sync_dir(path.parent().unwrap_or(path), self.mark())
+    }
+
+    pub(super) fn written_blocks(&self, path: &Path) -> Vec<(Mono, u64)> {
+        let Ok(Body::File(file)) = self.find(path).map(|ino| &self.inode(ino).body) else { return Vec::new() };
+        let blocks = file.written_at.iter().zip(0..file.cached.bytes.div_ceil(BLOCK_BYTES as u64));
+        blocks.filter_map(|(at, block)| Some(((*at)?, block))).collect()
     }
 
     pub(super) fn is_unreadable(&self, ino: Ino, offset: u64, bytes: usize) -> bool {

@@ -469,9 +469,9 @@ impl State {
             Op::Sync { .. } => self.draw(sync_error_one_in, "EIO sync"),
             _ => false,
         };
-        let State { machines, rng, stats, .. } = self;
+        let State { machines, rng, stats, now, .. } = self;
         let disk = &mut machines[at].disk;
-        disk.copies = copies_on_write;
+        (disk.copies, disk.now) = (copies_on_write, ringkv_base::time::Mono(*now));
         match op {
             Op::Read { offset, buf, .. } if fails || disk.is_unreadable(ino, offset, buf.len()) => return Err(os_error(libc::EIO)),
             Op::Read { offset, mut buf, .. } => {

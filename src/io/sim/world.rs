@@ -685,12 +685,33 @@ impl World {
         })
     }
 
-    /// Makes a sector of a file unreadable for good.
+    /// Makes a sector of a file unreadable, until it is written again.
     ///
     /// # Errors
     /// There is no such file.
     pub fn spoil(&self, machine: MachineId, path: &Path, offset: u64) -> io::Result<()> {
         self.with(|state| state.machines[machine.0].disk.spoil(path, offset))
+    }
+
+    /// Cuts a file short, also for those who have it open.
+    ///
+    /// # Errors
+    /// There is no such file.
+    pub fn cut_file(&self, machine: MachineId, path: &Path, bytes: u64) -> io::Result<()> {
+        self.with(|state| state.machines[machine.0].disk.cut(path, bytes))
+    }
+
+    /// Removes a file, or a folder with all that is in it. No crash brings it back.
+    ///
+    /// # Errors
+    /// It does not exist.
+    pub fn lose(&self, machine: MachineId, path: &Path) -> io::Result<()> {
+        self.with(|state| state.machines[machine.0].disk.lose(path))
+    }
+
+    /// The time of the last write and the number of each block of a file. Blocks of zeros are left out.
+    pub fn written_blocks(&self, machine: MachineId, path: &Path) -> Vec<(Mono, u64)> {
+        self.shared.state.borrow().machines[machine.0].disk.written_blocks(path)
     }
 
     /// Bytes allocated on the machine's disk.
