@@ -35,7 +35,7 @@ use ringkv_engine::offline::verify_folder::{Damage, FolderReport, verify_folder}
 use ringkv_engine::wal::end::LOG_END;
 use ringkv_engine::wal::replay::WalReader;
 use ringkv_engine::wal::segments::segment_number;
-use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
+use ringkv_engine::{Engine, EngineConfig, EngineError, Seq, reading};
 use ringkv_io::Boxed;
 use ringkv_io::Io;
 use ringkv_io::driver::op::OpenHow;
@@ -145,7 +145,8 @@ impl Start {
         if !exists(io, &path).await? {
             return if exists(io, &root.join(LOG)).await? { Err(damaged(Malformed("the file is gone"))) } else { Ok(None) };
         }
-        let start = Start::decode(&io.read(&io.open(&path, OpenHow::Read).await?, 0, BLOCK_BYTES).await?).map_err(damaged)?;
+        let (block, _) = reading::read(io, &io.open(&path, OpenHow::Read).await?, &path, 0, BLOCK_BYTES).await?;
+        let start = Start::decode(&block).map_err(damaged)?;
         let has_parts = exists(io, &root.join(start.data_name())).await? && (start.released == 0 || exists(io, &root.join(LOG)).await?);
         if start.applied.index > 0 && !has_parts { Err(damaged(Malformed("its data or its log is gone"))) } else { Ok(Some(start)) }
     }

@@ -127,10 +127,10 @@ impl Engine {
     }
 }
 
-ringkv_base::plantable!(pub(crate) Planted);
+ringkv_base::plantable!(pub Planted);
 
 impl Planted {
-    /// All of them.
+    /// Those that the runs of a lone node find. The others are among the bugs of a cluster.
     pub const ALL: [Planted; 11] = [
         Planted::SyncSkipped,
         Planted::TornTailAccepted,
@@ -159,6 +159,8 @@ impl Planted {
             Planted::DeliversEarly => "delivers_early",
             Planted::DeliversTwice => "delivers_twice",
             Planted::RenewedCountsAsDead => "renewed_counts_as_dead",
+            Planted::LogEndUnknown => "log_end_unknown",
+            Planted::BadSectorIsNoDamage => "bad_sector_is_no_damage",
         }
     }
 }

@@ -15,7 +15,7 @@ mod tests;
 
 use super::format::Identity;
 use super::format::hints::{FRAME_BYTES, file_name, header_block, parse_frame, put_frame, read_segment, segment_of};
-use super::{EngineError, is_disk_full};
+use super::{EngineError, is_disk_full, reading};
 use crate::lsm::manifest::{Turns, read_file};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_io::disk::budget::Urgency;
@@ -181,10 +181,13 @@ impl HintLog {
                 io.remove(&path).await?;
                 continue;
             }
-            let bytes = read_file(io, &path).await?;
-            let Ok(frames) = read_segment(&bytes, config.identity, segment) else {
-                // A crash before its header was durable, or rot in it.
-                state.figures.damaged_blocks += (bytes.len() / BLOCK_BYTES) as u64;
+            let content = match read_file(io, &path).await {
+                Err(error) if error.is_damage() => None,
+                read => Some(read?),
+            };
+            let Some((bytes, Ok(frames))) = content.as_ref().map(|bytes| (bytes, read_segment(bytes, config.identity, segment))) else {
+                // A crash before its header was durable, rot in the header, or a bad sector.
+                state.figures.damaged_blocks += bytes / BLOCK_BYTES as u64;
                 io.remove(&path).await?;
                 continue;
             };
@@ -256,10 +259,13 @@ impl HintLog {
             let end = run[run.len() - 1].1.end();
             let len = ((end - first) as usize).next_multiple_of(BLOCK_BYTES);
             let permit = self.io.permit(len as u64, Urgency::Paced).await;
-            let buf = self.io.read(&file, first, len).await?;
+            let buf = match reading::read(&self.io, &file, &self.dir.join(file_name(run[0].1.segment)), first, len).await {
+                Err(error) if error.is_damage() => None,
+                read => Some(read?.0),
+            };
             drop(permit);
             for (number, at) in run {
-                let frame = buf.get((at.offset - first) as usize..).unwrap_or_default();
+                let frame = buf.as_ref().and_then(|buf| buf.get((at.offset - first) as usize..)).unwrap_or_default();
                 match parse_frame(frame, self.config.identity, at.segment, at.offset) {
                     Ok((of, bytes)) if of == number => each(number, Some(bytes)),
                     _ => {

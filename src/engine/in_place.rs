@@ -6,11 +6,10 @@
 //! slot = checksum u64 of the next three fields | number of the write u64 | length u32 | the record | anything
 //! ```
 
-use crate::EngineError;
+use crate::{EngineError, reading};
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_io::disk::trouble::is_of_the_medium;
 use ringkv_io::driver::op::OpenHow;
 use ringkv_io::memory::buffer::Buf;
 use ringkv_io::{Boxed, File, Io};
@@ -21,8 +20,6 @@ use std::path::PathBuf;
 pub const STANDING: &str = "STANDING";
 /// The bytes of a slot before its record.
 pub const HEAD_BYTES: usize = 20;
-/// A slot counts as damaged when so many reads of it fail.
-const TRIES: u32 = 4;
 
 /// The file, and its newest record unless there is no file yet.
 type Opened = (InPlace, Option<Vec<u8>>);
@@ -60,36 +57,43 @@ impl InPlace {
         })
     }
 
-    async fn read_slot(&self, file: &File, slot: usize) -> std::io::Result<Option<(u64, Vec<u8>)>> {
-        for _ in 0..TRIES {
-            match self.io.read(file, (slot * self.slot_bytes) as u64, self.slot_bytes).await {
-                Err(error) if is_of_the_medium(&error) => {}
-                read => return Ok(parse_slot(&read?).ok()),
-            }
-        }
-        Ok(None)
+    /// Reads only the blocks that the record has. No write would ever replace a bad sector behind them.
+    async fn read_slot(&self, file: &File, slot: usize) -> Result<Option<(u64, Vec<u8>)>, EngineError> {
+        let read = async |bytes| match reading::read(&self.io, file, &self.path, (slot * self.slot_bytes) as u64, bytes).await {
+            Err(error) if error.is_damage() => Ok(None),
+            read => read.map(|(buf, _)| Some(buf)),
+        };
+        let Some(first) = read(BLOCK_BYTES).await? else { return Ok(None) };
+        let len = first.get(HEAD_BYTES - 4..).and_then(|rest| Reader::new(rest).u32().ok()).unwrap_or(0);
+        let bytes = (HEAD_BYTES + len as usize).next_multiple_of(BLOCK_BYTES).min(self.slot_bytes);
+        let whole = if bytes > BLOCK_BYTES { read(bytes).await? } else { Some(first) };
+        Ok(whole.and_then(|whole| parse_slot(&whole).ok()))
     }
 
-    /// The record is durable when this returns.
+    /// The record is durable when this returns. A file that has gone is made again.
     ///
     /// # Errors
     /// Of the disk. The file then has this record or the one before it, and the write may be tried again.
     pub fn write<'a>(&'a mut self, record: &'a [u8]) -> Boxed<'a, std::io::Result<()>> {
         assert!(HEAD_BYTES + record.len() <= self.slot_bytes);
         Box::pin(async move {
-            let (io, number) = (&self.io, self.number + 1);
-            if self.number == 0 {
-                self.create(record).await?;
-            } else {
-                let file = io.open(&self.path, OpenHow::ReadWrite).await?;
+            let io = &self.io;
+            let file = match io.open(&self.path, OpenHow::ReadWrite).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                file => (self.number > 0).then_some(file?),
+            };
+            if let Some(file) = file {
                 if !self.is_synced {
                     io.sync(&file).await?;
                     io.sync_dir(self.path.parent().unwrap_or(&self.path)).await?;
                 }
                 let bytes = (HEAD_BYTES + record.len()).next_multiple_of(BLOCK_BYTES);
-                io.write(&file, self.number % 2 * self.slot_bytes as u64, self.slot(number, record, bytes), true).await?;
+                io.write(&file, self.number % 2 * self.slot_bytes as u64, self.slot(self.number + 1, record, bytes), true).await?;
+            } else {
+                self.number = 0;
+                self.create(record).await?;
             }
-            (self.number, self.is_synced) = (number, true);
+            (self.number, self.is_synced) = (self.number + 1, true);
             Ok(())
         })
     }
@@ -172,6 +176,21 @@ mod tests {
                 assert!(found == acknowledged || found == acknowledged + 1, "seed {seed}: {found} after {acknowledged}");
             }
         }
+    }
+
+    #[test]
+    fn a_file_that_goes_while_it_is_in_use_is_made_again() {
+        let world = World::new(1);
+        let machine = world.add_machine(Faults::default());
+        on(&world, machine, |io| async move {
+            let (mut file, _) = InPlace::open(&io, PATH.into(), SLOT_BYTES).await.unwrap();
+            file.write(&[1]).await.unwrap();
+            io.remove(Path::new(PATH)).await.unwrap();
+            file.write(&[2]).await.unwrap();
+        });
+        assert_eq!(read(&world, machine).unwrap(), 2);
+        world.spoil(machine, Path::new(PATH), BLOCK_BYTES as u64).unwrap();
+        assert_eq!(read(&world, machine).unwrap(), 2, "a bad sector behind the record costs nothing");
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub mod in_place;
 mod lsm;
 pub mod memory;
 pub mod offline;
+pub mod reading;
 pub mod space;
 pub mod store;
 pub mod table;
@@ -82,6 +83,10 @@ pub enum Planted {
     DeliversTwice,
     /// Every value whose deadline in a table has passed counts as garbage, also one that was renewed.
     RenewedCountsAsDead,
+    /// A log may end before the record that `LOG-END` or `STANDING` names (rule I6).
+    LogEndUnknown,
+    /// A sector of a table that cannot be read stays an error of the disk, and is never mended (rule I7).
+    BadSectorIsNoDamage,
 }
 
 /// Why the engine could not do what it was asked.

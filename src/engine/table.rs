@@ -128,7 +128,7 @@ impl Table {
 
     async fn open_how(io: &Io, path: &Path, table_id: u64, stats: &Rc<TableStats>, how: OpenHow) -> Result<Rc<Table>, EngineError> {
         let name = path.display().to_string();
-        let file = io.open(path, how).await?;
+        let file = io.open(path, how).await.map_err(|error| crate::reading::or_gone(path, error))?;
         let bytes = io.size(&file).await?;
         let disk = OnDisk { io, file: &file, path: &name };
         let tail_at = bytes.saturating_sub(1) / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;

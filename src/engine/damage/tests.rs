@@ -229,6 +229,21 @@ fn an_unreadable_sector_costs_only_the_keys_in_it() {
 }
 
 #[test]
+fn a_table_that_goes_or_is_emptied_under_a_running_engine_does_not_stop_it() {
+    for is_gone in [true, false] {
+        Machine::new(1).live(async move |engine, care, Machine(world, machine)| {
+            let mut model = Model::new();
+            fill(engine, &mut Prng::new(1), 1, &mut model).await;
+            let path = engine.core.tables.tree().tables().next().unwrap().file.path.clone();
+            if is_gone { world.lose(*machine, &path) } else { world.cut_file(*machine, &path, 0) }.unwrap();
+            scrub(engine, care).await;
+            // The engine still has the file open that has lost its name.
+            assert_eq!((care.condition().damaged_tables, refused(engine, &model).await.is_empty()), (1, is_gone));
+        });
+    }
+}
+
+#[test]
 fn a_scrub_takes_one_failed_read_for_no_damage() {
     Machine::new(1).live(async |engine, care, Machine(world, machine)| {
         fill(engine, &mut Prng::new(1), 1, &mut Model::new()).await;

@@ -5,5 +5,7 @@ pub(crate) mod moving;
 #[cfg(test)]
 mod moving_tests;
 pub mod recover;
+#[cfg(test)]
+mod recover_tests;
 pub mod set_aside;
 pub(crate) mod snapshot;

@@ -16,9 +16,11 @@ use crate::folder::moving::Moving;
 use crate::format::Identity;
 use crate::format::layout::{BadLayout, LAYOUT, Layout, Lineage, layout_block, parse_layout};
 use crate::format::manifest::{Level, Part, TableId, TableRecord};
+use crate::in_place::STANDING;
 use crate::lsm::levels::TableFile;
 use crate::lsm::manifest::{self, State, read_file};
 use crate::lsm::vnode_set::VnodeSet;
+use crate::reading::gone;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{CLUSTER_VERSION_MIN, cluster_version};
 use ringkv_base::record::vnode_of;
@@ -143,6 +145,9 @@ impl NodeStore {
             io.make_durable_dir(data).await?;
             let names: Vec<String> = io.list(data).await?.into_iter().map(|entry| entry.name).collect();
             let found = if names.iter().any(|name| name == LAYOUT) { Some(read_layout(io, data).await?) } else { None };
+            if found.is_none() && has_been_used(io, data, &names).await? {
+                return Err(gone(&data.join(LAYOUT)));
+            }
             // Whoever opens it for a cluster has asked the operator (`node::cluster`), and it is a copy no more.
             let found = found.map(|layout| Layout { is_copy: layout.is_copy && config.identity.is_none(), ..layout });
             make_durable(io, data, &names, found.as_ref()).await?;
@@ -538,6 +543,17 @@ pub(super) async fn write_layout(io: &Io, data: &Path, layout: &Layout) -> Resul
     Ok(io.sync_dir(data).await?)
 }
 
+/// Whether a folder has anything that is written only after `LAYOUT`. Such a folder never begins anew.
+async fn has_been_used(io: &Io, data: &Path, names: &[String]) -> Result<bool, EngineError> {
+    for name in names {
+        let is_part = name == TABLES || generation_of(name).is_some();
+        if name == STANDING || is_part && !io.list(&data.join(name)).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Makes durable what was found, before others go: a sync of an earlier life may have failed, and what it failed for is brought to the disk
 /// by no later sync, but only by being written anew.
 async fn make_durable(io: &Io, data: &Path, names: &[String], found: Option<&Layout>) -> Result<(), EngineError> {
@@ -587,19 +603,19 @@ async fn collect_files(io: &Io, data: &Path, layout: Option<&Layout>) -> Result<
             let (state, _, _) = manifest::load(io, &dir, layout.identity).await?;
             files.extend(state.tables.keys().map(|&id| (id, TableFile::new(&tables, id))));
             states.push(state);
+        } else if !io.list(&tables).await?.is_empty() {
+            // All shards have their manifests before any writes a table.
+            return Err(gone(&dir.join(manifest::CURRENT)));
         } else {
             states.push(State::default());
         }
     }
-    let mut there = std::collections::BTreeSet::new();
-    for entry in io.list(&tables).await? {
-        match TableId::from_file_name(&entry.name).filter(|id| files.contains_key(id)) {
-            Some(id) => drop(there.insert(id)),
-            None => io.remove(&tables.join(&entry.name)).await?,
-        }
+    let mut there = BTreeSet::from_iter(io.list(&tables).await?.into_iter().map(|entry| entry.name));
+    if let Some((_, file)) = files.iter().find(|(id, _)| !there.remove(&id.file_name())) {
+        return Err(EngineError::corrupt(&file.path.display().to_string(), 0, Malformed("the table is gone")));
     }
-    match files.iter().find(|(id, _)| !there.contains(id)) {
-        Some((_, file)) => Err(EngineError::corrupt(&file.path.display().to_string(), 0, Malformed("the table is gone"))),
-        None => Ok((files, states)),
+    for name in there {
+        io.remove(&tables.join(name)).await?;
     }
+    Ok((files, states))
 }

@@ -224,7 +224,16 @@ const PARTS_MAX: u64 = 65_536;
 // Header: block 0.
 //
 //   magic 8 | version u32 | zero u32 | required features u64 | optional features u64 | cluster u64 | node u64 | manifest number u64
-//   | checksum u64 of all before it | zeros
+//   | checksum u64 of all before it | length of the file u64 | zeros
+
+/// The length is 0 in the manifests of releases up to 0.1.15, which do not read it.
+const LENGTH: std::ops::Range<usize> = HEADER_BYTES + 8..HEADER_BYTES + 16;
+
+/// Notes the length of a whole file in its header. A manifest that is cut short then does not look like one with fewer edits.
+pub(crate) fn put_length(file: &mut [u8]) {
+    let length = file.len() as u64;
+    file[LENGTH].copy_from_slice(&length.to_le_bytes());
+}
 
 /// The header's block.
 pub fn header_block(identity: Identity, number: u64) -> Vec<u8> {
@@ -382,6 +391,9 @@ pub(crate) fn groups(file: &[u8], identity: Identity, number: u64) -> Vec<(u64, 
 /// Damage that is not a torn tail, with its offset.
 pub(crate) fn replay(file: &[u8], identity: Identity, number: u64) -> Result<Replay, Bad> {
     check_header(file, identity, number)?;
+    if ![0, file.len() as u64].iter().any(|length| file.len() >= BLOCK_BYTES && file[LENGTH] == length.to_le_bytes()) {
+        return Err(Bad::Damaged(file.len() as u64, Malformed("not as long as its header says")));
+    }
     let seed = seed(identity, number);
     let mut found = Replay { end_bytes: BLOCK_BYTES as u64, ..Replay::default() };
     while let Some(rest) = file.get(found.end_bytes as usize..).filter(|rest| !rest.is_empty()) {

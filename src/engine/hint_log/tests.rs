@@ -184,3 +184,18 @@ fn rot_costs_the_hints_it_touches_and_a_full_disk_those_that_came_then() {
 fn site(prng: &mut Prng) -> CrashSite {
     [CrashSite::Before, CrashSite::During, CrashSite::After][prng.below(3) as usize]
 }
+
+#[test]
+fn a_bad_sector_costs_only_hints() {
+    let world = World::new(1);
+    let (machine, inside) = (world.add_machine(Faults::default()), world.clone());
+    on(&world, machine, |io| async move {
+        let log = open(&io, &Rc::default()).await.unwrap();
+        log.append(1, b"hint").unwrap();
+        log.flush().await.unwrap();
+        inside.spoil(machine, &Path::new("/hints").join(file_name(1)), 4096).unwrap();
+        assert_eq!(log.read(1).await.unwrap(), None);
+        assert_eq!(open(&io, &Rc::default()).await.unwrap().figures().hints, 0);
+    })
+    .unwrap();
+}

@@ -1,15 +1,17 @@
 //! A shard's manifest: the durable truth about which tables its tree is made of.
 //!
 //! The state lives in memory; each change is a group of edits that is durable before it takes effect, one group at a time, in the
-//! order in which `commit` was called. The file is allocated in full when it is made, so that a full disk cannot stop a compaction
-//! that would free room. When it is full, the state is written into a new file and `CURRENT` is switched to it by a rename.
+//! order in which `commit` was called. A seal follows each group. The file is allocated in full when it is made, so that a full disk cannot
+//! stop a compaction that would free room. When it is full, the state is written into a new file and `CURRENT` is switched to it by a
+//! rename.
 
 use crate::damage::LostRanges;
 use crate::format::Identity;
 use crate::format::manifest::{
-    Bad, Edit, GROUP_BYTES_MAX, MergeRecord, Replay, TableId, TableRecord, VnodeRecord, group_blocks, header_block, put_edit, replay,
+    Bad, Edit, GROUP_BYTES_MAX, MergeRecord, Replay, TableId, TableRecord, VnodeRecord, group_blocks, header_block, put_edit, put_length,
+    replay,
 };
-use crate::{EngineError, is_disk_full};
+use crate::{EngineError, is_disk_full, reading};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::record::NamespaceId;
@@ -26,6 +28,8 @@ use std::task::{Poll, Waker};
 pub(crate) const CURRENT: &str = "CURRENT";
 const CURRENT_NEW: &str = "CURRENT.new";
 const PREFIX: &str = "MANIFEST-";
+/// A group without edits. It shows that the group before it was durable, so damage there does not look like a torn write (rule I6).
+const SEAL: &[Edit] = &[];
 /// A manifest file is at least this long.
 const FILE_BYTES_MIN: usize = 256 * 1024;
 /// Edits of a snapshot of the state are cut into groups of about this many bytes.
@@ -252,14 +256,14 @@ fn to_buf(io: &Io, bytes: &[u8]) -> Buf {
 /// The whole of a small file.
 ///
 /// # Errors
-/// Of the reads, and a file above `FILE_BYTES_MAX`.
+/// Damage: a bad sector, or a file above `FILE_BYTES_MAX`; of the disk.
 pub(crate) async fn read_file(io: &Io, path: &Path) -> Result<FileBytes, EngineError> {
     let file = io.open(path, OpenHow::Read).await?;
     let bytes = io.size(&file).await?;
     if bytes > FILE_BYTES_MAX {
         return Err(EngineError::corrupt(&path.display().to_string(), 0, Malformed("the file is too long")));
     }
-    let (buf, bytes) = io.read_into(&file, 0, io.buf_to_fill(bytes as usize)).await?;
+    let (buf, bytes) = reading::read(io, &file, path, 0, bytes as usize).await?;
     Ok(FileBytes { buf, bytes })
 }
 
@@ -301,13 +305,15 @@ async fn write_whole(io: &Io, dir: &Path, identity: Identity, number: u64, state
         }
     }
     bytes.extend_from_slice(&group_blocks(identity, number, next_group, &group));
-    next_group += 1;
+    bytes.extend_from_slice(&group_blocks(identity, number, next_group + 1, SEAL));
+    next_group += 2;
     let end_bytes = bytes.len() as u64;
     let file_bytes = match length {
         Length::Ample => (bytes.len() * 4).max(FILE_BYTES_MIN),
-        Length::Scant => bytes.len() + BLOCK_BYTES,
+        Length::Scant => bytes.len(),
     };
     bytes.resize(file_bytes.next_multiple_of(BLOCK_BYTES), 0);
+    put_length(&mut bytes);
     let file = io.open(&dir.join(file_name(number)), OpenHow::Create).await?;
     for (index, part) in bytes.chunks(WRITE_BYTES).enumerate() {
         io.write(&file, (index * WRITE_BYTES) as u64, to_buf(io, part), false).await?;
@@ -349,9 +355,15 @@ pub(crate) async fn write_new(io: &Io, dir: &Path, identity: Identity, state: &S
     Ok(io.sync_dir(dir).await?)
 }
 
-/// A folder has a manifest.
-pub(crate) async fn exists(io: &Io, dir: &Path) -> std::io::Result<bool> {
-    Ok(io.list(dir).await?.iter().any(|entry| entry.name == CURRENT))
+/// Whether a shard's folder has a manifest. Only a folder that has never been used may lack one.
+///
+/// # Errors
+/// Damage: the folder is gone, or it has files that come only after `CURRENT`; of the disk.
+pub(crate) async fn exists(io: &Io, dir: &Path) -> Result<bool, EngineError> {
+    let entries = io.list(dir).await.map_err(|error| reading::or_gone(dir, error))?;
+    let has_current = entries.iter().any(|entry| entry.name == CURRENT);
+    let is_unused = entries.iter().all(|entry| entry.name == CURRENT_NEW || entry.name == file_name(1));
+    if has_current || is_unused { Ok(has_current) } else { Err(reading::gone(&dir.join(CURRENT))) }
 }
 
 /// Makes the manifest in force durable before anything is removed because it no longer names it. What a killed process left in the disk's
@@ -422,7 +434,7 @@ async fn current(io: &Io, dir: &Path) -> Result<(String, u64), EngineError> {
 pub(crate) async fn load(io: &Io, dir: &Path, identity: Identity) -> Result<(State, u64, Replay), EngineError> {
     let (name, number) = current(io, dir).await?;
     let damaged = |file: &str, offset, what| EngineError::corrupt(&dir.join(file).display().to_string(), offset, what);
-    let bytes = read_file(io, &dir.join(&name)).await?;
+    let bytes = read_file(io, &dir.join(&name)).await.map_err(|error| reading::or_gone(&dir.join(&name), error))?;
     let found = replay(&bytes, identity, number).map_err(|bad| match bad {
         Bad::Damaged(offset, what) => damaged(&name, offset, what),
         Bad::TooNew => EngineError::Unsupported { file: name.clone(), what: "a later format of the manifest".to_owned() },
@@ -570,7 +582,7 @@ impl Manifest {
         });
         let blocks = group_blocks(self.identity, number, next_group, &edits);
         let len = blocks.len() as u64;
-        if end_bytes + len > file_bytes {
+        if end_bytes + len + BLOCK_BYTES as u64 > file_bytes {
             // The new file holds the state with the edits in it, so the switch makes them durable.
             let mut state = self.state.borrow().clone();
             edits.iter().for_each(|edit| state.apply(edit).expect("our own edit fits to our own state"));
@@ -580,10 +592,16 @@ impl Manifest {
             Err(error) if is_disk_full(&error) => return Err(EngineError::DiskFull),
             other => other?,
         };
+        let seal = group_blocks(self.identity, number, next_group + 1, SEAL);
+        let seals = match self.io.write(&file, end_bytes + len, to_buf(&self.io, &seal), true).await {
+            // Only a file system that copies on write lacks room here. The edits are durable, and the next group seals them.
+            Err(error) if is_disk_full(&error) => 0,
+            other => other.map(|_| 1)?,
+        };
         let mut state = self.state.borrow_mut();
         edits.iter().for_each(|edit| state.apply(edit).expect("our own edit fits to our own state"));
         let mut log = self.log.borrow_mut();
-        (log.next_group, log.end_bytes) = (next_group + 1, end_bytes + len);
+        (log.next_group, log.end_bytes) = (next_group + 1 + seals, end_bytes + len + seals * BLOCK_BYTES as u64);
         Ok(())
     }
 

@@ -459,6 +459,7 @@ impl Tables {
         for path in self.unremoved.take() {
             match self.io.remove_in_steps(&path, FREED_BYTES).await {
                 Err(error) if is_disk_full(&error) => self.unremoved.borrow_mut().push(path),
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 other => outcome = outcome.and(other.map_err(EngineError::from)),
             }
         }

@@ -121,6 +121,11 @@ impl Look<'_> {
     async fn read(&mut self, name: &str) -> Option<FileBytes> {
         match read_file(self.io, &self.data.join(name)).await {
             Ok(bytes) => Some(bytes),
+            // It is the first read, so the disk may be failing as a whole.
+            Err(EngineError::Corrupt { what, .. }) if name == LAYOUT && what == crate::reading::UNREADABLE.0 => {
+                self.report.unread.push(format!("{name}: {what}"));
+                None
+            }
             Err(error) => {
                 self.take(name, error);
                 None

@@ -166,6 +166,8 @@ fn each_planted_bug_breaks_its_promise() {
             Planted::RenewedCountsAsDead => continue,
             // They are in the crates above, so `sim/scenario/planted_tests.rs` has their scripts.
             Planted::ChangesForgotten | Planted::DeliversEarly | Planted::DeliversTwice => continue,
+            // `sim/cluster/planted_tests.rs` has their scripts.
+            Planted::LogEndUnknown | Planted::BadSectorIsNoDamage => continue,
         };
         for seed in seeds(1) {
             let found = [None, Some(bug)].map(|planted| {

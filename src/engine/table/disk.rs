@@ -1,7 +1,8 @@
 //! Reads of a table's file. Here an I/O error of the medium becomes damage, like a bad checksum (rule I7).
 
-use crate::EngineError;
 use crate::format::layout::LAYOUT;
+use crate::reading::{TRIES, UNREADABLE};
+use crate::{EngineError, Planted};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_io::disk::trouble::is_of_the_medium;
@@ -13,8 +14,6 @@ use std::path::Path;
 
 /// The bytes of one read of `read_range`.
 const READ_BYTES: u64 = 256 * 1024;
-/// How often a read is repeated before its bytes count as lost.
-const REPEATS: u32 = 3;
 
 /// A table's file, and its path for errors.
 #[derive(Clone, Copy)]
@@ -51,7 +50,10 @@ impl OnDisk<'_> {
     /// # Errors
     /// `Corrupt` at `offset`; of the disk.
     pub(super) async fn read_again(self, mut error: std::io::Error, span: Range<u64>, offset: u64) -> Result<Buf, EngineError> {
-        for _ in 0..REPEATS {
+        if Planted::BadSectorIsNoDamage.is_in(self.io.planted()) {
+            return Err(error.into());
+        }
+        for _ in 1..TRIES {
             if !is_of_the_medium(&error) {
                 break;
             }
@@ -61,11 +63,7 @@ impl OnDisk<'_> {
                 Err(error) => return Err(error.into()),
             };
         }
-        Err(if is_of_the_medium(&error) {
-            EngineError::corrupt(self.path, offset, Malformed("the disk cannot read this"))
-        } else {
-            error.into()
-        })
+        Err(if is_of_the_medium(&error) { EngineError::corrupt(self.path, offset, UNREADABLE) } else { error.into() })
     }
 
     /// Tries the other end of the table. All of a small table can be bad, so it then tries a file that each data folder has.

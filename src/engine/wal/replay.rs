@@ -7,7 +7,7 @@ use crate::format::wal::{
 use crate::wal::end::LogEnd;
 use crate::wal::plan::{Plan, PlannedGroup, Seen, SegmentScan};
 use crate::wal::segments::{Segment, segment_number};
-use crate::{EngineError, Planted};
+use crate::{EngineError, Planted, reading};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_io::driver::op::OpenHow;
@@ -87,7 +87,7 @@ impl WalReader {
             what: format!("the log goes on at sequence {} where {} is due", gap.found, gap.expected),
         })?;
         let end = LogEnd::open(io, dir).await?;
-        if plan.last < end.durable {
+        if plan.last < end.durable && !Planted::LogEndUnknown.is_in(planted) {
             let place = plan.torn.map_or((dir, 0), |(at, _)| (&segments[at.segment].path, u64::from(at.block) * BLOCK_BYTES as u64));
             let what = format!("the log ends at record {}, but it was durable up to record {}", plan.last, end.durable);
             return Err(EngineError::Corrupt { file: place.0.display().to_string(), offset: place.1, what });
@@ -159,11 +159,11 @@ impl WalReader {
         }
         self.io.sync_dir(dir).await?;
         if let Some(group) = self.plan.groups.last() {
-            let file = &self.segments[group.segment].file;
+            let Segment { file, path, .. } = &self.segments[group.segment];
             let (mut at, end) = (group.start, group.start + group.blocks);
             while at < end {
                 let (offset, blocks) = (u64::from(at) * BLOCK_BYTES as u64, (end - at).min((READ_BYTES / BLOCK_BYTES) as u32));
-                let buf = self.io.read(file, offset, blocks as usize * BLOCK_BYTES).await?;
+                let (buf, _) = reading::read(&self.io, file, path, offset, blocks as usize * BLOCK_BYTES).await?;
                 self.io.write(file, offset, buf, true).await?;
                 at += blocks;
             }
@@ -181,7 +181,8 @@ impl WalReader {
             let offset = u64::from(number) * BLOCK_BYTES as u64;
             let bytes = READ_BYTES.min((self.segments[segment].bytes() - offset) as usize);
             self.buf = None;
-            self.buf = Some(self.io.read(&self.segments[segment].file, offset, bytes).await?);
+            let Segment { file, path, .. } = &self.segments[segment];
+            self.buf = Some(reading::read(&self.io, file, path, offset, bytes).await?.0);
             self.buf_of = (segment, number);
         }
         let at = (number - self.buf_of.1) as usize * BLOCK_BYTES;
@@ -221,7 +222,7 @@ async fn scan(io: &Io, file: &File, path: &Path, blocks: u32, number: u64, ident
     let bytes = u64::from(blocks) * BLOCK_BYTES as u64;
     let mut offset = 0;
     while offset < bytes {
-        let buf = io.read(file, offset, READ_BYTES.min((bytes - offset) as usize)).await?;
+        let (buf, _) = reading::read(io, file, path, offset, READ_BYTES.min((bytes - offset) as usize)).await?;
         for block in buf.as_chunks::<BLOCK_BYTES>().0 {
             let number_in = seen.len() as u32;
             if number_in == 0 {
