@@ -64,7 +64,13 @@ pub fn run_core(io: Io, ends: MailboxEnds, plan: Arc<Plan>, replicas: Replicas) 
     let supervise = move |shard, peers| {
         Box::pin(Rc::new(Supervisor { shard, peers, node, replicas, steadiness: Cell::default() }).run()) as Boxed<'static, ()>
     };
-    start::run_with(io, ends, plan, Some(Box::new(supervise)))
+    let life = start::run_with(io, ends, plan.clone(), Some(Box::new(supervise)));
+    Box::pin(async move {
+        life.await.map_err(|failure| match &plan.cluster {
+            Some(cluster) => failure.with_remedy(&plan.data, cluster.node),
+            None => failure,
+        })
+    })
 }
 
 struct Supervisor {
@@ -134,11 +140,7 @@ impl Supervisor {
         };
         let living = async {
             if let Err(failure) = live(io.clone(), setup.clone()).await {
-                let is_damage = matches!(&failure, StartFailure::Engine(error) if error.is_damage());
-                let mut why = failure.about(&setup.plan.data).explain();
-                if is_damage {
-                    why += &format!("; stop this node, and say: ringkv cluster replace {} NEW", setup.nodes.me());
-                }
+                let why = failure.about(&setup.plan.data).with_remedy(&setup.plan.data, setup.nodes.me()).explain();
                 setup.host.warn(&format!("this node's replica of {} has stopped: {why}", name_of(group)));
                 self.node.registry.stopped(endpoint_of(group), &why);
                 inbox.stop();

@@ -15,6 +15,7 @@ use ringkv_cluster::standing::SharedStanding;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::takeover::TakenOver;
 use ringkv_cluster::topology::words;
+use ringkv_engine::folder::recover::TABLES;
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::SocketAddr;
 use ringkv_io::disk::trouble::at;
@@ -343,6 +344,18 @@ impl StartFailure {
             }
             other => other,
         }
+    }
+
+    /// For a member of a cluster. Damage that ends the node or a replica names a place in `data`, and the remedy.
+    pub fn with_remedy(self, data: &Path, node: u64) -> StartFailure {
+        let (file, offset, what) = match self {
+            StartFailure::Engine(EngineError::Corrupt { file, offset, what }) => (file, offset, what),
+            StartFailure::Engine(EngineError::Lost(range)) => (data.join(TABLES).display().to_string(), 0, format!("{range} are lost")),
+            other => return other,
+        };
+        let file = if Path::new(&file).starts_with(data) { file } else { format!("{}: {file}", data.display()) };
+        let what = format!("{what}; stop this node, and say: ringkv cluster replace {node} NEW");
+        StartFailure::Engine(EngineError::Corrupt { file, offset, what })
     }
 }
 
