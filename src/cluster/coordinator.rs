@@ -92,6 +92,11 @@ pub enum Planted {
     DamageStopsCore,
     /// A damaged replica waits for a dead one, whose replacement waits for the damaged one.
     MoveWaitsForDamage,
+    /// A damaged replica takes what the others have left, although nobody has accepted a loss.
+    MendingGuesses,
+    /// These two are the engine's; see `ringkv_engine::Planted`.
+    LogEndUnknown,
+    BadSectorIsNoDamage,
     /// A full disk refuses the records of decisions.
     FullDiskDecidesNothing,
     /// A change moves vnodes to nodes that are down.
@@ -139,6 +144,9 @@ impl Planted {
         Planted::LostPromotesSpares,
         Planted::DamageStopsCore,
         Planted::MoveWaitsForDamage,
+        Planted::MendingGuesses,
+        Planted::LogEndUnknown,
+        Planted::BadSectorIsNoDamage,
         Planted::FullDiskDecidesNothing,
         Planted::PlacesOnDead,
         Planted::RoundWaitsForDead,
@@ -174,6 +182,9 @@ impl Planted {
             Planted::LostPromotesSpares => "lost_promotes_spares",
             Planted::DamageStopsCore => "damage_stops_core",
             Planted::MoveWaitsForDamage => "move_waits_for_damage",
+            Planted::MendingGuesses => "mending_guesses",
+            Planted::LogEndUnknown => "log_end_unknown",
+            Planted::BadSectorIsNoDamage => "bad_sector_is_no_damage",
             Planted::FullDiskDecidesNothing => "full_disk_decides_nothing",
             Planted::PlacesOnDead => "places_on_dead",
             Planted::RoundWaitsForDead => "round_waits_for_dead",

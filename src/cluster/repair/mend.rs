@@ -29,8 +29,8 @@ pub fn weigh(witnesses: &[Witness], owners: usize, silent: usize, newest: Versio
     let sound = || witnesses.iter().filter(|witness| witness.is_sound);
     // Each replica has all that lies below a floor (G2).
     let is_old = sound().any(|witness| witness.floor >= newest);
-    // So many owners meet every majority.
-    if is_old || sound().count() + majority(owners) > owners {
+    // A write is sure to be only on enough owners to meet every majority. After one of three owners has left, that is one of two.
+    if is_old || sound().count() >= majority(owners) {
         Evidence::Enough
     } else if silent > 0 {
         Evidence::TooFew
@@ -86,13 +86,15 @@ mod tests {
     }
 
     #[test]
-    fn recent_writes_need_a_witness_in_every_majority_and_old_ones_one_sound_witness() {
+    fn recent_writes_need_a_majority_of_witnesses_and_old_ones_one_sound_witness() {
         let [sound, damaged] = [true, false].map(|is_sound| Witness { floor: at(10), is_sound });
         assert_eq!(weigh(&[sound], 3, 1, at(9)), Evidence::Enough);
         assert_eq!(weigh(&[sound], 3, 1, at(11)), Evidence::TooFew);
         assert_eq!(weigh(&[sound, damaged], 3, 0, at(11)), Evidence::Unproven);
         assert_eq!(weigh(&[sound], 3, 0, at(11)), Evidence::Unproven);
-        assert_eq!(weigh(&[sound], 2, 0, at(11)), Evidence::Enough);
+        assert_eq!(weigh(&[sound], 2, 0, at(11)), Evidence::Unproven, "a third owner that has left may have had the other copy");
+        assert_eq!(weigh(&[sound], 2, 0, at(9)), Evidence::Enough);
+        assert_eq!(weigh(&[sound, sound], 4, 1, at(11)), Evidence::TooFew);
         assert_eq!(weigh(&[sound, sound, damaged], 5, 1, at(11)), Evidence::TooFew);
         assert_eq!(weigh(&[sound, sound, sound], 5, 1, at(11)), Evidence::Enough);
         assert_eq!(weigh(&[damaged], 3, 1, at(9)), Evidence::TooFew);

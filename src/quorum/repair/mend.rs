@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::repair::witness;
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::REPAIR_ANSWER_MS_MAX;
-use ringkv_base::record::{NamespaceId, Record, Token, Version, vnode_of};
+use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, vnode_of};
 use ringkv_base::time::{Mono, hlc_ms};
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::repair::mend::{Evidence, Step, step, weigh};
@@ -185,9 +185,12 @@ impl Job<'_> {
             let (nodes, pages): (Vec<u64>, Vec<Page>) = pages.unzip();
             let silent = Vec::from_iter(others.iter().copied().filter(|node| !nodes.contains(node) && !self.pass.given_up.contains(node)));
             let last = pages.iter().map(|page| page.last).fold(question.tokens.last, Token::min);
-            match weigh(&Vec::from_iter(pages.iter().map(|page| page.witness)), owners.len(), silent.len(), self.newest) {
+            let evidence = weigh(&Vec::from_iter(pages.iter().map(|page| page.witness)), owners.len(), silent.len(), self.newest);
+            match evidence {
                 Evidence::TooFew => return Err(Hitch::Silent(silent[0])),
-                Evidence::Unproven if !self.pass.is_accepted => return Ok((last, false)),
+                Evidence::Unproven if !self.pass.is_accepted && !Planted::MendingGuesses.is_in(cluster.planted) => {
+                    return Ok((last, false));
+                }
                 Evidence::Unproven | Evidence::Enough => {}
             }
             let until = pages.iter().chain([&ours]).filter_map(|page| page.stopped_at.clone()).min().filter(|it| token_in(it) <= last);
@@ -195,10 +198,25 @@ impl Job<'_> {
             for (node, places) in nodes.into_iter().zip(self.compare(&ours, &pages, is_covered)?) {
                 self.fetch(node, Question { places, after: Vec::new(), ..question }).await?;
             }
+            if evidence == Evidence::Unproven {
+                self.bury_fragments(&ours, is_covered).await?;
+            }
             cluster.engine.wait_durable(cluster.engine.last()).await?;
             let Some(after) = until else { return Ok((last, true)) };
             (question.after, question.tokens.last) = (after, last);
         }
+    }
+
+    /// A large string may have lost chunks that no witness has. Its head would fail every read, so an accepted loss deletes the key.
+    async fn bury_fragments(&self, ours: &Page, is_covered: impl Fn(&[u8]) -> bool) -> Result<(), Hitch> {
+        for (place, cell) in ours.cells.iter().filter(|(place, _)| is_covered(place)) {
+            if let Ok(Record { version, body: Body::Chunked { .. }, .. }) = parse_cell(cell)
+                && self.pass.cluster.engine.read_remains(place).await?.is_none()
+            {
+                self.store(place, Record::tombstone(Version::put(version.hlc() + 1, 0)))?;
+            }
+        }
+        Ok(())
     }
 
     /// Buries what was deleted. Returns the places to fetch from each witness.
