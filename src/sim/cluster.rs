@@ -5,11 +5,11 @@
 //! reset; bytes come late and in pieces; disks and cores are slow; wall clocks differ by up to 300 ms and drift, and one is hours off at
 //! some starts, until it is set right (`off_clocks`). Meanwhile nodes join,
 //! leave, come back, change their weights and are replaced (`operator`); one at a time falls for good, or comes back on an empty disk, or
-//! has bits flip in its tables, and mends them (`rot`). Now and then two nodes have only each other (`estranged`). What befalls them how
+//! has a file harmed, and mends it or ends (`rot`). Now and then two nodes have only each other (`estranged`). What befalls them how
 //! often a seed draws (`fates`).
 //!
 //! Minutes and weeks pass between the clients' steps, and nodes restart after that (`aging`). At the end several nodes may be lost for good
-//! (`losses`), or die, rot and fill up together (`hardships`).
+//! (`losses`), or die, rot and fill up together (`hardships`). Then one of the only two copies of some writes is harmed (`two_copies`).
 //!
 //! Gossip is the node's own, shell included; its datagrams are lost, repeated and delayed (`air`). Under
 //! `--upgrades` programs of two versions serve together, and nodes get the newer one while clients go on (`programs`).
@@ -47,6 +47,8 @@ mod floor_tests;
 mod founding_tests;
 mod hardships;
 #[cfg(test)]
+mod harm_tests;
+#[cfg(test)]
 mod link_tests;
 pub(crate) mod losses;
 #[cfg(test)]
@@ -67,6 +69,7 @@ mod set_back_tests;
 pub(crate) mod shape;
 #[cfg(test)]
 mod sink_tests;
+mod two_copies;
 
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
@@ -82,6 +85,7 @@ use crate::faults::estranged::Estranged;
 use crate::faults::fates::{Fates, any_of, draw_latencies};
 use crate::faults::folders::{Folders, SET_BACK, order_founding};
 use crate::faults::off_clocks::{OffClock, Wrong};
+use crate::faults::rot::{self, Harms};
 use crate::node::{self, Life};
 use ringkv_base::limits::{CLUSTER_VERSION, RF_DEFAULT, RF_MAX, cluster_version};
 use ringkv_base::prng::Prng;
@@ -212,9 +216,9 @@ pub(super) struct Node {
     pub disks_lost: u32,
     /// Its folder was set back to an older copy, and it has not healed yet.
     pub is_set_back: bool,
-    /// Bits have flipped on its disk, and may not be mended yet. It is scrubbed then.
+    /// Files on its disk were harmed, and may not be mended yet. It is scrubbed then.
     pub rotten_until: Option<Mono>,
-    pub has_rotted: bool,
+    pub harms: Harms,
     /// It is down until then.
     pub back_at: Option<Mono>,
     /// It fell for good.
@@ -239,7 +243,7 @@ impl Node {
             disks_lost: 0,
             is_set_back: false,
             rotten_until: None,
-            has_rotted: false,
+            harms: Harms::default(),
             back_at: None,
             is_dead: false,
             was_member,
@@ -338,6 +342,9 @@ fn shows_at_the_end(bug: Planted) -> bool {
         Planted::LostPromotesSpares
             | Planted::DamageStopsCore
             | Planted::MoveWaitsForDamage
+            | Planted::MendingGuesses
+            | Planted::LogEndUnknown
+            | Planted::BadSectorIsNoDamage
             | Planted::FullDiskDecidesNothing
             | Planted::PlacesOnDead
             | Planted::RoundWaitsForDead
@@ -432,6 +439,7 @@ impl Run {
         let mut setup = setup.clone();
         setup.faults.moves &= prng.one_in(2);
         let world = world.cloned().unwrap_or_else(|| setup.new_world(&mut prng));
+        rot::in_engine(setup.planted).into_iter().for_each(|bug| world.plant(Some(bug)));
         let pace = Pace::draw(&mut prng);
         let count = shape.founders.unwrap_or(prng.between(3, 5) as usize);
         let strangers = if setup.faults.moves { prng.between(1, 3) as usize } else { 0 };
@@ -695,6 +703,9 @@ impl Run {
 
     /// A node has ended by itself. The operator goes by what it has said.
     fn judge_end(&mut self, node: usize, why: Option<StartFailure>) {
+        // A folder whose `STANDING` was harmed may look like one that was set back.
+        let heals = matches!(why, Some(StartFailure::Heals(_) | StartFailure::HealsLater(_) | StartFailure::Contradiction(_)));
+        self.nodes[node].is_set_back |= heals && self.nodes[node].harms.have_hit_standing();
         let is_meant = match &why {
             Some(heals @ (StartFailure::Heals(_) | StartFailure::HealsLater(_))) if self.nodes[node].is_set_back => {
                 return self.let_heal(node, heals);
@@ -703,7 +714,7 @@ impl Run {
             Some(StartFailure::Contradiction(_) | StartFailure::NeedsOrder { .. }) => {
                 self.nodes[node].disks_lost > 0 || self.nodes[node].is_set_back
             }
-            Some(StartFailure::Engine(error)) => error.is_damage() && self.nodes[node].has_rotted,
+            Some(StartFailure::Engine(error)) => self.nodes[node].harms.are_told_by(&error.to_string()),
             _ => false,
         };
         let why = why.map_or_else(|| "no reason".to_owned(), |why| why.to_string());
@@ -715,6 +726,8 @@ impl Run {
             self.happened(REFUSED);
         } else if self.nodes[node].is_set_back {
             self.happened(SET_BACK);
+        } else {
+            self.happened(rot::BEYOND_MENDING);
         }
         // Its place is another's from now on.
         (self.nodes[node].is_dead, self.nodes[node].back_at) = (true, None);
@@ -741,7 +754,7 @@ impl Run {
                 self.cure(node);
             }
             let trouble = self.nodes[node].life.as_ref().and_then(|life| life.plan.registry.trouble());
-            if let Some(why) = trouble {
+            if let Some(why) = trouble.filter(|why| !self.replace_as_advised(node, why)) {
                 if !self.nodes[node].had_errors {
                     return self.fail(format!("a shard of node {} stopped, and its disk never failed: {why}", node + 1));
                 }

@@ -43,10 +43,10 @@ pub(super) struct Hardship {
 }
 
 /// The keys of a trial.
-struct Keys {
-    space: Keyspace,
+pub(super) struct Keys {
+    pub space: Keyspace,
     /// The last acknowledged write of each key; `None` is a delete.
-    known: Vec<Option<Version>>,
+    pub known: Vec<Option<Version>>,
 }
 
 fn count_among(topology: &Topology, vnode: u32, rf: usize, nodes: &[usize]) -> (usize, usize) {
@@ -163,8 +163,13 @@ impl Run {
     }
 
     /// Puts or deletes about half of the keys, but none that two of the `gone` nodes own. Some values lie in chunks.
-    fn write(&mut self, keys: &mut Keys, gone: &[usize]) -> Result<(), String> {
-        let (node, namespace, topology, mut prng) = (self.any_member(), keys.space.namespace, self.operator.known(), self.prng.fork());
+    pub(super) fn write(&mut self, keys: &mut Keys, gone: &[usize]) -> Result<(), String> {
+        let node = self.any_member();
+        self.write_at(node, keys, gone)
+    }
+
+    pub(super) fn write_at(&mut self, node: SocketAddr, keys: &mut Keys, gone: &[usize]) -> Result<(), String> {
+        let (namespace, topology, mut prng) = (keys.space.namespace, self.operator.known(), self.prng.fork());
         let is_served = |key| count_among(&topology, vnode_of(token_of(&key_name(key)), topology.vnodes()), RF_DEFAULT, gone).0 < 2;
         let chosen = Vec::from_iter((0..keys.space.keys).filter(|key| prng.one_in(2) && is_served(*key)));
         let written = self.converse("writing keys", async move |io| {
@@ -212,7 +217,7 @@ impl Run {
         self.read(keys, (address(self.nodes[node].machine), Level::One), is_own)
     }
 
-    fn await_replicas(&mut self, keys: &Keys) -> Result<(), String> {
+    pub(super) fn await_replicas(&mut self, keys: &Keys) -> Result<(), String> {
         let until = self.world.now().plus(STUCK);
         for node in 0..self.nodes.len() {
             while self.nodes[node].life.is_some()

@@ -35,7 +35,11 @@ const NOT_NEEDED: &str = "nothing has to be lost";
 
 /// Creates a namespace, unless it exists.
 pub(super) async fn create(io: &Io, node: SocketAddr, replicas: usize) -> Result<Keyspace, String> {
-    let (name, mut found) = (format!("kept{replicas}"), None);
+    create_named(io, node, &format!("kept{replicas}"), replicas).await
+}
+
+pub(super) async fn create_named(io: &Io, node: SocketAddr, name: &str, replicas: usize) -> Result<Keyspace, String> {
+    let mut found = None;
     until_true(io, async || {
         let mut quiet = Quiet::open(io.clone(), node).await?;
         let said = orders::send(&mut quiet, &format!("ns create {name} newest {replicas}")).await?;

@@ -376,9 +376,9 @@ impl Run {
         let stranger = self.prng.pick(&strangers).copied();
         let may_lose = self.may_lose(&known);
         // Small shapes may lose no node, and large ones have few tables each. So these runs try more often.
-        let wants_rot = self.setup.planted.is_none() && self.databases.is_none() && !self.outcome.faults.contains_key(ROT);
+        let wants_rot = self.setup.planted.is_none() && !self.outcome.faults.contains_key(ROT);
         match (self.prng.below(10), stranger) {
-            (9, _) if may_lose && wants_rot => self.rot_tables(one),
+            (9, _) if may_lose && wants_rot => self.rot_anything(one),
             (0, _)
                 if strangers.len() > 1 && self.setup.planted.is_none() && strangers.iter().all(|node| self.nodes[*node].life.is_some()) =>
             {
@@ -390,7 +390,7 @@ impl Run {
             }
             (0..3, Some(node)) => self.order_join(node),
             (3, _) if may_lose => self.lose_disk(one),
-            (4, _) if may_lose => self.rot_tables(one),
+            (4, _) if may_lose => self.rot_anything(one),
             (5, Some(node)) if may_lose => self.order_replacement(one, node),
             (6..8, _) if members.len() > MEMBERS_MIN => self.order(format!("leave {}", one + 1), LEAVE),
             (8.., _) => {

@@ -44,7 +44,7 @@ impl Run {
             self.world.run_for(HEALED);
         }
         match wants_hardship.then(|| self.draw_hardship()) {
-            Some(hardship) => self.suffer(&hardship),
+            Some(hardship) => self.suffer(&hardship).and_then(|()| self.harm_one_of_two_copies()),
             None => self.lose_nodes(false),
         }
     }

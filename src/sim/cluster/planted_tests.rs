@@ -2,6 +2,7 @@
 //! bug the simulator's checkers find nothing. With it they name the promise that broke.
 
 use super::hardships::Hardship;
+use super::two_copies::Roles;
 use crate::checks::checker::{Effect, WriteId};
 use crate::checks::final_look::Quiet;
 use crate::clients::scans::{read_all, scan_all};
@@ -11,7 +12,9 @@ use crate::cluster::air::Air;
 use crate::cluster::operator::MISNAMED;
 use crate::cluster::{Run, STUCK, VNODES, address};
 use crate::conflicts::make;
+use crate::faults::harm::{Disk, Harm, is_table};
 use crate::faults::one_fault::LostPath;
+use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::prng::{Prng, seeds};
 use ringkv_base::record::Version;
 use ringkv_client::{Answer, ClientError};
@@ -19,6 +22,7 @@ use ringkv_cluster::coordinator::Planted;
 use ringkv_io::sim::Faults;
 use ringkv_io::{Io, SocketAddr};
 use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, Put, WriteOptions};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -67,6 +71,9 @@ cases! {
     LostPromotesSpares: two_of_six_nodes_are_given_up => "after nodes were lost: ",
     DamageStopsCore: two_nodes_rot => "a shard of node",
     MoveWaitsForDamage: a_node_rots_while_another_is_dead => "it needs the copy of node",
+    MendingGuesses: tables_rot_while_the_other_copy_is_replaced => "and its last write",
+    LogEndUnknown: a_replica_returns_with_a_garbled_end_of_its_log => LOST,
+    BadSectorIsNoDamage: a_node_starts_on_bad_sectors => "Input/output error",
     FullDiskDecidesNothing: all_disks_fill => "no change is decided",
     PlacesOnDead: the_first_of_two_dead_nodes_leaves => "waits for node",
     RoundWaitsForDead: a_node_returns_while_another_is_dead => "never says that all have caught up",
@@ -304,6 +311,7 @@ fn two_nodes_need_a_path_that_was_lost(run: &mut Run) {
 fn a_replica_forgets_a_put(run: &mut Run, damage: impl FnOnce(&mut Run)) {
     run.fall(2, false);
     put(run, 0, 0);
+    run.world.run_for(2 * LINKED);
     run.fall(0, false);
     run.fall(1, false);
     damage(run);
@@ -328,6 +336,16 @@ fn a_replica_returns_on_an_older_folder(run: &mut Run) {
     a_replica_forgets_a_put(run, |run| {
         run.world.set_disk(run.nodes[1].machine, copy);
         run.nodes[1].is_set_back = true;
+    });
+}
+
+fn a_replica_returns_with_a_garbled_end_of_its_log(run: &mut Run) {
+    run.world.run_for(4 * LINKED);
+    let (machine, log, began) = (run.nodes[1].machine, Path::new("/data0/g1-s0/wal-1.seg"), run.world.now());
+    a_replica_forgets_a_put(run, |run| {
+        for (_, block) in run.world.written_blocks(machine, log).into_iter().filter(|(written, _)| *written > began) {
+            run.world.rot(machine, log, block * BLOCK_BYTES as u64).unwrap();
+        }
     });
 }
 
@@ -374,6 +392,37 @@ fn two_nodes_rot(run: &mut Run) {
 
 fn a_node_rots_while_another_is_dead(run: &mut Run) {
     suffer(run, Hardship { dead: vec![1], rotten: vec![2], ..Hardship::default() });
+}
+
+/// Replica 0 misses writes. Then all tables are harmed at replica 1, and replica 2 is away.
+fn harm_one_of_two_copies(run: &mut Run, is_replaced: bool, harm: Harm) {
+    run.look_at_operator();
+    run.start_operator();
+    let roles = Roles { absent: 0, harmed: 1, other: 2, is_replaced, pause: Duration::from_secs(1) };
+    let played = run.play_two_copies(&roles, |run, node| {
+        if !is_replaced {
+            run.fall(node, true);
+        }
+        let world = run.world.clone();
+        let disk = Disk { world: &world, machine: run.nodes[node].machine };
+        for path in disk.kinds("/data0/").into_values().flatten().filter(|path| is_table(path)) {
+            assert!((0..4).any(|_| disk.harm(&path, harm, &mut run.prng)));
+            run.note_harm(node, path, harm);
+        }
+    });
+    if let Err(why) = played
+        && run.outcome.failures.is_empty()
+    {
+        run.fail(why);
+    }
+}
+
+fn tables_rot_while_the_other_copy_is_replaced(run: &mut Run) {
+    harm_one_of_two_copies(run, true, Harm::CutShort);
+}
+
+fn a_node_starts_on_bad_sectors(run: &mut Run) {
+    harm_one_of_two_copies(run, false, Harm::BadSectors);
 }
 
 fn all_disks_fill(run: &mut Run) {

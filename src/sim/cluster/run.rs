@@ -5,8 +5,9 @@ use crate::cluster::hardships;
 use crate::cluster::{
     FIVE_REPLICAS, FLOORS, FORGOTTEN, FaultSet, LOST_DATAGRAM, NO_GOSSIP, ONE_REPLICA, REFUSED, SHARD_STOPPED, Setup, run,
 };
-use crate::cluster::{losses, operator, orders, programs, shape};
+use crate::cluster::{losses, operator, orders, programs, shape, two_copies};
 use crate::faults::ages::DAYS;
+use crate::faults::harm::Harm;
 use crate::faults::off_clocks::CLOCK_OFF;
 use crate::faults::rot;
 use crate::faults::{estranged, folders, revenants};
@@ -49,6 +50,14 @@ const RARE_FAULTS_WANTED: &[&str] = &[
     FIVE_REPLICAS,
     rot::ROT,
     rot::MENDED,
+    rot::WHILE_DOWN,
+    rot::BEYOND_MENDING,
+    Harm::WrongBytes.name(),
+    Harm::BadSectors.name(),
+    Harm::CutShort.name(),
+    Harm::Gone.name(),
+    two_copies::OTHER_DOWN,
+    two_copies::OTHER_REPLACED,
     hardships::SEVERAL_DEAD,
     hardships::SEVERAL_ROTTEN,
     hardships::SEVERAL_FULL,

@@ -135,6 +135,7 @@ impl Run {
         if is_paused || self.estranged.is_some_and(Estranged::is_under_way) && !self.prng.one_in(4) {
             return;
         }
+        self.perhaps_rot();
         if self.prng.below(MOVERS_CUT.1) < self.fates.movers_cut {
             self.cut_movers();
         }

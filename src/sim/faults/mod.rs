@@ -4,6 +4,7 @@ pub(crate) mod ages;
 pub(crate) mod estranged;
 pub(crate) mod fates;
 pub(crate) mod folders;
+pub(crate) mod harm;
 pub(crate) mod off_clocks;
 pub(crate) mod one_fault;
 pub(crate) mod revenants;

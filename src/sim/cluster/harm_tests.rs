@@ -1,0 +1,134 @@
+//! Each harm comes to each kind of file, while its node runs and while it is down.
+
+use super::cancel_tests::ask_first_node;
+use super::hardships::Keys;
+use super::losses::create;
+use super::{COMPARED, Run, STUCK, address};
+use crate::checks::final_look::Quiet;
+use crate::clients::workload::FIRST_NAMESPACE;
+use crate::cluster::air::Air;
+use crate::faults::harm::{Disk, Harm, is_table};
+use crate::faults::rot::ACCEPTED;
+use ringkv_base::limits::RF_DEFAULT;
+use ringkv_base::prng::{Prng, seeds};
+use ringkv_client::Answer;
+use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
+use std::path::Path;
+use std::time::Duration;
+
+const HARMED: usize = 1;
+const DATA: &str = "/data0/";
+
+/// Three nodes with tables, logs and hints of both kinds of data.
+fn filled(seed: u64) -> (Run, Keys) {
+    let mut run = Run::without_faults(seed, None, 3, 1);
+    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
+    run.boot_with_groups();
+    let node = address(run.nodes[HARMED].machine);
+    let space = run.converse("making a namespace", async move |io| create(&io, node, RF_DEFAULT).await).unwrap();
+    let mut keys = Keys { space, known: vec![None; space.keys as usize] };
+    run.world.run_for(COMPARED);
+    for _ in 0..8 {
+        ask_first_node(&run, "eval return(redis.call('rpush','list',string.rep('x',50000))) 0");
+    }
+    run.fall(2, false);
+    (0..3).for_each(|_| run.write_at(node, &mut keys, &[]).unwrap());
+    run.world.run_for(Duration::from_millis(1_100));
+    (run, keys)
+}
+
+/// The run fails unless the node becomes sound, or refuses with the place and the remedy. No key may be wrong in either case.
+fn outcome(seed: u64, kind: &str, harm: Harm, is_down: bool) -> Result<(), String> {
+    let ((mut run, keys), prng) = (filled(seed), &mut Prng::new(seed));
+    let world = run.world.clone();
+    let disk = Disk { world: &world, machine: run.nodes[HARMED].machine };
+    if is_down {
+        run.fall(HARMED, true);
+    }
+    let Some(path) = disk.kinds(DATA).get(kind).map(|paths| disk.pick(paths, prng).clone()) else { return Ok(()) };
+    if !disk.harm(&path, harm, prng) {
+        return Ok(());
+    }
+    run.note_harm(HARMED, path, harm);
+    let until = world.now().plus(STUCK);
+    while run.rotten_node().is_some() && !run.has_failed() && world.now() < until {
+        world.run_for(Duration::from_millis(50));
+        run.look_after_nodes();
+    }
+    if !run.has_failed() {
+        match run.rotten_node() {
+            Some(node) => run.fail(format!("it is not mended: {:?}", run.care(node).map(|care| care.condition()))),
+            None => run.await_replicas(&keys).unwrap_or_else(|why| run.fail(why)),
+        }
+    }
+    let outcome = run.finish();
+    outcome.failures.first().map_or(Ok(()), |why| Err(format!("seed {seed}, {kind}, {harm:?}, down: {is_down}: {why}")))
+}
+
+fn assert_survived(harm: Harm) {
+    for seed in seeds(1) {
+        let (run, _) = filled(seed);
+        let kinds = Disk { world: &run.world, machine: run.nodes[HARMED].machine }.kinds(DATA);
+        run.finish();
+        let cases = kinds.keys().filter(|kind| harm == Harm::Gone || !kind.ends_with('/')).flat_map(|kind| [(kind, false), (kind, true)]);
+        let failures = Vec::from_iter(cases.filter_map(|(kind, is_down)| outcome(seed, kind, harm, is_down).err()));
+        assert!(failures.is_empty(), "{}", failures.join("\n"));
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn any_file_has_wrong_bytes() {
+    assert_survived(Harm::WrongBytes);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn any_file_has_bad_sectors() {
+    assert_survived(Harm::BadSectors);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn any_file_is_cut_short() {
+    assert_survived(Harm::CutShort);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn any_file_or_folder_is_gone() {
+    assert_survived(Harm::Gone);
+}
+
+/// The string lies in several tables. Its head survives, and the node with the other copy leaves a cluster of three.
+#[test]
+#[ignore = "full tier"]
+fn a_large_string_that_has_lost_chunks_for_good_is_deleted_when_the_loss_is_accepted() {
+    let mut run = Run::without_faults(1, None, 3, 1);
+    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
+    run.air.iter().for_each(Air::clear);
+    run.boot().unwrap();
+    run.world.run_for(COMPARED);
+    run.fall(0, false);
+    let ([absent, other], mut value) = ([0, 2].map(|node| address(run.nodes[node].machine)), vec![0; 400_000]);
+    run.prng.fill(&mut value);
+    let put = run.converse("a put", async move |io| {
+        let put = Put { key: b"large", value: &value, ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+        Quiet::open(io, other).await?.insist(FIRST_NAMESPACE, || Command::Put(put.clone())).await
+    });
+    put.unwrap();
+    run.world.run_for(COMPARED);
+    run.bury(2);
+    let machine = run.nodes[HARMED].machine;
+    let last = run.world.tree(machine).into_keys().rfind(|path| is_table(path)).unwrap();
+    run.world.cut_file(machine, Path::new(&last), 0).unwrap();
+    run.note_harm(HARMED, last, Harm::CutShort);
+    run.calm();
+    run.await_moves().unwrap();
+    assert!(run.outcome.faults.contains_key(ACCEPTED), "the one sound owner of two proves nothing");
+    let is_absent = run.converse("a get", async move |io| {
+        let answer = Quiet::open(io, absent).await?.ask(FIRST_NAMESPACE, Command::Get { key: b"large" }).await?;
+        Ok(matches!(answer, Ok(Answer::Absent)))
+    });
+    assert_eq!(is_absent, Ok(true));
+}
