@@ -3,7 +3,7 @@
 //! An answer is a tree. It travels as a flat list of items: an array or a map says how many elements it has, and they follow it. So a long
 //! answer can be cut into frames between any two items, and an answer of the Redis port becomes one in a single pass (`items`).
 
-use super::command::{Call, ErrorCode, List, Reply};
+use super::command::{Call, Command, ErrorCode, LevelsAsked, List, Reply, Request};
 use super::native::{WireError, Writer, access, bad, encode_reply, encode_reply_part, frozen, too_large};
 use super::number::parse_i64;
 use ringkv_base::limits::{CALL_WORDS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -158,8 +158,22 @@ pub(super) fn encode_call(w: &mut Writer<'_>, deadline_ms: u32, call: &Call<'_>)
     w.u32(deadline_ms).u32(call.database).span(array);
 }
 
+/// The commands that are made of words.
+pub(super) fn decode_words(kind: u16, body: &[u8]) -> Result<Request<'_>, WireError> {
+    let (deadline_ms, call) = decode_call(body)?;
+    let (namespace, command) = match kind {
+        KIND => (0, Command::Call(call)),
+        43 if call.words.len() > 1 && call.words[0].eq_ignore_ascii_case(STAMP) => {
+            (call.database, Command::Stamp { keys: call.words[1..].to_vec().into() })
+        }
+        43 => (call.database, Command::NamespaceCall { words: call.words }),
+        _ => (0, Command::Catalog { words: call.words }),
+    };
+    Ok(Request { deadline_ms, namespace, levels: LevelsAsked::default(), command })
+}
+
 /// With the deadline.
-pub(super) fn decode_call(body: &[u8]) -> Result<(u32, Call<'_>), WireError> {
+fn decode_call(body: &[u8]) -> Result<(u32, Call<'_>), WireError> {
     let b = access::<body::ArchivedCall>(body)?;
     match b.words.len() {
         0 => return Err(bad("a call names a command")),

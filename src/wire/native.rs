@@ -805,7 +805,7 @@ fn decode_command(kind: u16, body: &[u8]) -> Result<Request<'_>, WireError> {
             }
             (b.deadline_ms, Command::Cluster { words: text(&b.name)? })
         }
-        42..=44 => return decode_words(kind, body),
+        42..=44 => return call::decode_words(kind, body),
         _ => return decode_keyed(kind, body),
     };
     Ok(Request { deadline_ms: deadline_ms.to_native(), namespace: 0, levels: LevelsAsked::default(), command })
@@ -986,18 +986,4 @@ fn decode_list_reply(kind: u16, body: &[u8]) -> Result<Reply<'_>, WireError> {
         }
         _ => return Err(WireError { code: ErrorCode::UnknownKind, what: "no such kind of answer" }),
     })
-}
-
-/// The commands that are made of words.
-fn decode_words(kind: u16, body: &[u8]) -> Result<Request<'_>, WireError> {
-    let (deadline_ms, call) = call::decode_call(body)?;
-    let (namespace, command) = match kind {
-        call::KIND => (0, Command::Call(call)),
-        43 if call.words.len() > 1 && call.words[0].eq_ignore_ascii_case(call::STAMP) => {
-            (call.database, Command::Stamp { keys: call.words[1..].to_vec().into() })
-        }
-        43 => (call.database, Command::NamespaceCall { words: call.words }),
-        _ => (0, Command::Catalog { words: call.words }),
-    };
-    Ok(Request { deadline_ms, namespace, levels: LevelsAsked::default(), command })
 }

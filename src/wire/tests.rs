@@ -156,6 +156,7 @@ fn request_by_rkyv(request: &Request<'_>) -> Vec<u8> {
         compression,
         name: name.into(),
     };
+    let plain = || rkyv_bytes(&body::Plain { deadline_ms });
     let in_words = |database, words: &[&[u8]]| {
         rkyv_bytes(&call::body::Call { deadline_ms, database, words: words.iter().map(|word| word.to_vec()).collect() })
     };
@@ -168,9 +169,7 @@ fn request_by_rkyv(request: &Request<'_>) -> Vec<u8> {
             credential: h.credential.to_vec(),
             client_name: h.client_name.into(),
         }),
-        Command::Ping | Command::Info | Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => {
-            rkyv_bytes(&body::Plain { deadline_ms })
-        }
+        Command::Ping | Command::Info | Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => plain(),
         Command::NamespaceMake(s) => rkyv_bytes(&form(s.default_ttl_ms, s.durability as u8, s.compression as u8, s.name)),
         Command::NamespaceChange(c) => {
             let (durability, compression) = (c.durability.map_or(255, |d| d as u8), c.compression.map_or(255, |c| c as u8));
