@@ -266,8 +266,9 @@ async fn join_some(cluster: &Rc<Cluster>) -> bool {
 /// False: it was cut off, or something that the old owner gave was refused.
 async fn join(cluster: &Rc<Cluster>, part: Part, peer: u64, namespace: NamespaceId) -> bool {
     let pair = Pair { namespace, vnode: part.of.vnode, peer };
-    let mut whole = false;
-    if let Some(mut comparison) = Comparison::new(cluster, pair).filter(|comparison| comparison.scope.epoch == part.of.since) {
+    // Nobody compares a namespace that was removed or emptied since the old owner told of it.
+    let mut whole = cluster.namespaces().is_removed(namespace);
+    if let Some(mut comparison) = Comparison::new(cluster, pair).filter(|comparison| !whole && comparison.scope.epoch == part.of.since) {
         comparison.work = Work::Moves;
         whole = comparison.run(None).await.is_ok() && comparison.refused.get() == 0;
     }

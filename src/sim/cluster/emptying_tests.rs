@@ -174,3 +174,28 @@ fn the_answer_names_the_nodes_that_could_still_serve_old_keys() {
     let why = run.converse("emptying", move |io| empty(io, node, "newe")).unwrap_err();
     assert!(why.contains("the emptying is decided") && why.ends_with(": 3"), "{why}");
 }
+
+#[test]
+fn a_move_ends_although_a_namespace_is_emptied_in_its_middle() {
+    let mut run = Run::without_faults(1, None, 4, 1);
+    run.boot().unwrap();
+    run.look_at_operator();
+    run.world.run_for(COMPARED);
+    let node = address_of(&run, 0);
+    let fill = move |io| async move {
+        let (mut quiet, value) = (Quiet::open(io, node).await?, vec![7; 100_000]);
+        for key in (0..64u8).map(|key| [key]) {
+            let put = Put { key: &key, value: &value, ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+            quiet.insist(NAMESPACE_DEFAULT, || Command::Put(put.clone())).await?;
+        }
+        Ok(())
+    };
+    run.converse("puts", fill).unwrap();
+    run.say("rate moves 1MiB").unwrap();
+    let said = run.say("weight 4 0").unwrap();
+    run.operator.await_epoch_of(&said);
+    run.world.run_for(Duration::from_millis(300));
+    run.converse("emptying", move |io| empty(io, node, "default")).unwrap();
+    assert!(run.operator.known().moving().len() > 0);
+    run.await_moves().unwrap();
+}
