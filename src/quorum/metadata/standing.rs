@@ -95,7 +95,7 @@ impl Keeper {
         let (cluster, io) = (&self.cluster, &self.cluster.io);
         let (found, until) = (words::is_set_back(cluster.me, set_back.may_have_voted), io.now().plus(RENEWAL_MAX));
         let never = |why: &str| StartFailure::Contradiction(format!("{found} {}", words::cannot_heal(cluster.me, why)));
-        let mut obstacle = "no member answers".to_owned();
+        let mut obstacle = "no member that it knows answers; if they have changed, name one with --join".to_owned();
         for address in members.iter().cycle().skip(io.random_u64() as usize % members.len().max(1)) {
             match io.within(VISIT_MAX, ask_renewal(io, *address, &cluster.key, cluster.me)).await {
                 Some(Ok(Renewal::Decided(topology))) => {

@@ -120,7 +120,9 @@ impl<'a> Visit<'a> {
         });
         let welcome = welcome.await.map_err(|why| format!("{address}: {why}"))?;
         let is_its = |key: &Key| key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof);
-        let Some(key) = (0..=RESTORES_MAX).map(|count| key.of_restore(count)).find(is_its) else {
+        // Only the key of the file leads to those of restores.
+        let of_restores = (1..=RESTORES_MAX).filter(|_| key.restores() == 0).map(|count| key.of_restore(count));
+        let Some(key) = [key.clone()].into_iter().chain(of_restores).find(is_its) else {
             return Err(format!("{address}: it has another cluster key"));
         };
         if let Some(ours) = restores.filter(|ours| *ours != key.restores()) {

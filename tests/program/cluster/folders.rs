@@ -40,7 +40,17 @@ fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
     partitions::are_equal(&cluster);
     // It is the node's own from now on.
     cluster.kill(1);
+    let (data, older) = (cluster.data(1), cluster.folder.path().join("older"));
+    copy(&data, &older);
     cluster.restart(1);
+    cluster.is_whole_again();
+    // A node of a restored cluster heals like any other.
+    cluster.kill(1);
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
+    cluster.restart(1);
+    let mut asked = cluster.client(1, Level::One);
+    assert!(becomes(PATIENCE, || is_settled(&mut asked, NODES)));
+    databases::is_filled(cluster.node(1));
 }
 
 pub(super) fn copy(from: &Path, to: &Path) {
