@@ -84,6 +84,8 @@ pub enum Planted {
     SilentLinkKept,
     /// A folder that was set back to an older copy votes and serves.
     OlderFolderServes,
+    /// An only founder begins a cluster on any empty folder.
+    FoundsWithoutOrder,
     /// A change may take away a live majority.
     MajorityNotAsked,
     /// When nodes are given up, the fourth and fifth owners of a vnode move up without its data.
@@ -140,6 +142,7 @@ impl Planted {
         Planted::RestoredReplicaVotes,
         Planted::SilentLinkKept,
         Planted::OlderFolderServes,
+        Planted::FoundsWithoutOrder,
         Planted::MajorityNotAsked,
         Planted::LostPromotesSpares,
         Planted::DamageStopsCore,
@@ -178,6 +181,7 @@ impl Planted {
             Planted::RestoredReplicaVotes => "restored_replica_votes",
             Planted::SilentLinkKept => "silent_link_kept",
             Planted::OlderFolderServes => "older_folder_serves",
+            Planted::FoundsWithoutOrder => "founds_without_order",
             Planted::MajorityNotAsked => "majority_not_asked",
             Planted::LostPromotesSpares => "lost_promotes_spares",
             Planted::DamageStopsCore => "damage_stops_core",

@@ -340,6 +340,7 @@ fn shows_at_the_end(bug: Planted) -> bool {
     matches!(
         bug,
         Planted::LostPromotesSpares
+            | Planted::FoundsWithoutOrder
             | Planted::DamageStopsCore
             | Planted::MoveWaitsForDamage
             | Planted::MendingGuesses
@@ -422,7 +423,11 @@ impl Run {
     /// Planted bugs are looked for in the default shape, where faults meet the replicas of a key most often.
     pub(super) fn of_any_shape(setup: &Setup) -> Run {
         let has_any_shape = setup.planted.is_none_or(shows_at_the_end);
-        let shape = if has_any_shape { Shape::draw(setup.seed) } else { Shape::default() };
+        let shape = match setup.planted {
+            Some(Planted::FoundsWithoutOrder) => Shape::of(1),
+            _ if has_any_shape => Shape::draw(setup.seed),
+            _ => Shape::default(),
+        };
         let mut run = Run::of_shape(setup, shape);
         shape.traits().for_each(|name| run.happened(name));
         run

@@ -8,6 +8,7 @@
 
 use ringkv_base::codec::{Reader, put_bytes};
 use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::topology::{FOUNDING_EPOCH, Topology, codec};
 use ringkv_engine::EngineError;
 use ringkv_engine::folder::recover::exists;
@@ -35,7 +36,7 @@ pub const SET_BACK: &str = "set-back-";
 /// `NeedsOrder`; of the disk.
 pub async fn take_order(io: &Io, data: &Path, founding: &Topology, node: u64) -> Result<(), StartFailure> {
     let is_only_founder = founding.epoch() == FOUNDING_EPOCH && founding.nodes().iter().all(|founder| founder.spec.id == node);
-    if !is_only_founder || exists(io, &data.join(LAYOUT)).await? {
+    if !is_only_founder || io.planted() == Some(Planted::FoundsWithoutOrder) || exists(io, &data.join(LAYOUT)).await? {
         return Ok(());
     }
     match io.remove(&data.join(ORDER)).await {

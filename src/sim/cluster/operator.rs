@@ -389,6 +389,8 @@ impl Run {
                 self.order(format!("leave {}", ids_of(&[one, members[0]])), LEAVE)
             }
             (0..3, Some(node)) => self.order_join(node),
+            // An only founder has nobody to ask whether its cluster exists.
+            (3 | 6 | 7, _) if may_lose && self.founding.nodes().len() == 1 && members.contains(&0) => self.lose_disk(0),
             (3, _) if may_lose => self.lose_disk(one),
             (4, _) if may_lose => self.rot_anything(one),
             (5, Some(node)) if may_lose => self.order_replacement(one, node),

@@ -67,6 +67,7 @@ cases! {
     SilentLinkKept: two_nodes_need_a_path_that_was_lost => "though one fault came at a time",
     RestoredReplicaVotes: a_replica_returns_on_an_empty_disk => LOST,
     OlderFolderServes: a_replica_returns_on_an_older_folder => LOST,
+    FoundsWithoutOrder: an_only_founder_returns_on_an_empty_disk => LOST,
     MajorityNotAsked: the_operator_removes_the_wrong_node => "a change took the live majority away",
     LostPromotesSpares: two_of_six_nodes_are_given_up => "after nodes were lost: ",
     DamageStopsCore: two_nodes_rot => "a shard of node",
@@ -96,7 +97,7 @@ fn assert_breaks_its_promise(bug: Planted) {
     let (steps, promise) = case(bug).unwrap();
     let failures = |seed, planted| {
         let mut run = Run::without_faults(seed, planted, 6, 1);
-        run.found_with(3, VNODES);
+        run.found_with(if bug == Planted::FoundsWithoutOrder { 1 } else { 3 }, VNODES);
         Rc::get_mut(&mut run.shared).unwrap().keys = 3;
         run.air = (bug == Planted::OlderFolderServes || super::shows_at_the_end(bug)).then(|| Air::draw(&run.world, &mut run.prng, false));
         run.carry_gossip();
@@ -347,6 +348,23 @@ fn a_replica_returns_with_a_garbled_end_of_its_log(run: &mut Run) {
             run.world.rot(machine, log, block * BLOCK_BYTES as u64).unwrap();
         }
     });
+}
+
+fn an_only_founder_returns_on_an_empty_disk(run: &mut Run) {
+    run.look_at_operator();
+    run.start_operator();
+    for node in [1, 2] {
+        run.order_join(node);
+        run.await_moves().unwrap();
+    }
+    put(run, 0, 0);
+    run.lose_disk(0);
+    split(run);
+    run.start(0);
+    if run.await_ready() {
+        run.world.run_for(LINKED);
+        get_all(run, 0).unwrap();
+    }
 }
 
 fn the_operator_removes_the_wrong_node(run: &mut Run) {
