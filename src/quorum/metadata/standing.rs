@@ -112,7 +112,7 @@ impl Keeper {
             }
             io.sleep(ERROR_PAUSE).await;
         }
-        never("it knows no other member")
+        never("it knows no other member; name one with --join")
     }
 
     /// Keeps the record from now on.
