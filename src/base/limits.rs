@@ -14,6 +14,8 @@ pub const TENANTS_VERSION: u16 = 7;
 pub const STANDING_VERSION: u16 = 7;
 /// From this version on, a namespace is emptied by one decision.
 pub const EMPTYING_VERSION: u16 = 7;
+/// From this version on, the owners that stay take a vnode over whenever its majority becomes smaller.
+pub const SHRINKING_VERSION: u16 = 7;
 /// The oldest one of stored data.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// The oldest one that another node may have: that of the last release. This program always uses all that it has added.

@@ -20,7 +20,7 @@ use crate::coordinator::Planted;
 use crate::groups::GroupId;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{CORES_MAX, NODES_MAX, VNODES_DEFAULT};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The chain keeps so many lives. A witness of an older one proves nothing.
@@ -101,6 +101,17 @@ impl Log {
     }
 }
 
+/// How a node has served on a folder.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Served {
+    #[default]
+    Never,
+    /// It was a quorum by itself.
+    Alone,
+    /// It has used a link, so other replicas may have built on its votes.
+    WithPeers,
+}
+
 /// What the data folder stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
@@ -109,6 +120,8 @@ pub struct Record {
     folder: u64,
     position: u64,
     is_refused: bool,
+    /// Since all members last checked the folder.
+    served: Served,
     /// The first moment of each life, oldest first.
     chain: VecDeque<Moment>,
     /// Of the folder's layout. In another one, the logs of the cores begin anew.
@@ -120,12 +133,13 @@ pub struct Record {
 }
 
 impl Record {
-    /// All fields are `u64`: restores, folder, position, whether it is refused, the length of the chain, and its moments. Then come the
-    /// generation, the number of logs, and key and record of each. The rest is node, folder and two moments for each folder of another
-    /// node.
+    /// All fields are `u64`: restores, folder, position, flags, the length of the chain, and its moments. Then come the generation, the
+    /// number of logs, and key and record of each. The rest is node, folder and two moments for each folder of another node. Bit 0 of
+    /// the flags is the refusal, and the next two are `Served`.
     pub fn encode(&self) -> Vec<u8> {
         let words = |moment: &Moment| [moment.position, moment.name];
-        let head = [self.restores, self.folder, self.position, self.is_refused.into(), self.chain.len() as u64];
+        let flags = u64::from(self.is_refused) | (self.served as u64) << 1;
+        let head = [self.restores, self.folder, self.position, flags, self.chain.len() as u64];
         let others = self.others.iter().flat_map(|(&(node, folder), it)| [[node, folder], words(&it.met), words(&it.heard)]).flatten();
         let logs = [self.generation, self.logs.len() as u64].into_iter().chain(self.logs.iter().flat_map(|(key, record)| [*key, *record]));
         head.into_iter().chain(self.chain.iter().flat_map(words)).chain(logs).chain(others).flat_map(u64::to_le_bytes).collect()
@@ -135,7 +149,13 @@ impl Record {
     /// The bytes are no such record.
     pub fn decode(bytes: &[u8]) -> Result<Record, Malformed> {
         let reader = &mut Reader::new(bytes);
-        let (restores, folder, position, is_refused) = (reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()? != 0);
+        let (restores, folder, position, flags) = (reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?);
+        let served = match flags >> 1 {
+            0 => Served::Never,
+            1 => Served::Alone,
+            2 => Served::WithPeers,
+            _ => return Err(Malformed("unknown flags")),
+        };
         let chain: VecDeque<Moment> = (0..reader.u64()?).map(|_| read_moment(reader)).collect::<Result<_, _>>()?;
         let generation = reader.u64()?;
         let logs: BTreeMap<u64, u64> = (0..reader.u64()?).map(|_| Ok((reader.u64()?, reader.u64()?))).collect::<Result<_, _>>()?;
@@ -146,7 +166,7 @@ impl Record {
         while !reader.is_empty() {
             others.insert((reader.u64()?, reader.u64()?), Witnessed { met: read_moment(reader)?, heard: read_moment(reader)? });
         }
-        Ok(Record { restores, folder, position, is_refused, chain, generation, logs, others })
+        Ok(Record { restores, folder, position, is_refused: flags & 1 == 1, served, chain, generation, logs, others })
     }
 
     /// Whether the folder has been that of a node among others.
@@ -176,8 +196,8 @@ pub struct Start {
 /// The folder lacks a life of its node, or the end of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetBack {
-    /// The node may have voted on this folder before a witness answered.
-    pub may_have_voted: bool,
+    /// On this folder, before a witness answered.
+    pub served: Served,
 }
 
 /// See the module. The default is that of a node which has not read its folder yet: it introduces itself to nobody.
@@ -190,8 +210,11 @@ pub struct Standing {
     stored: Option<Record>,
     /// The last one that was given out for writing.
     written: Option<Record>,
-    may_have_voted: bool,
-    set_back: Option<SetBack>,
+    /// In this life.
+    served: Served,
+    /// The nodes whose check this life has passed, and whether those were all members at the last write.
+    checked_by: BTreeSet<u64>,
+    is_checked_by_all: bool,
 }
 
 impl Standing {
@@ -211,29 +234,36 @@ impl Standing {
             record.chain.pop_front();
         }
         record.chain.push_back(Moment { position: record.position, name: start.name });
-        let set_back = record.is_refused.then_some(SetBack { may_have_voted: false });
-        Standing { node: start.node, planted: start.planted, record, stored: None, written: None, may_have_voted: false, set_back }
+        Standing { node: start.node, planted: start.planted, record, ..Standing::default() }
     }
 
     /// Once this is set, the node must end, and never serves from this folder again.
     pub fn set_back(&self) -> Option<SetBack> {
-        self.set_back
+        self.record.is_refused.then_some(SetBack { served: self.record.served })
+    }
+
+    /// Whether a later start would know from this record that the node may have voted unchecked.
+    fn shows_service(&self, stored: &Record) -> bool {
+        self.is_checked_by_all || stored.served >= self.served
     }
 
     /// Whether a link, or the node's end, waits for a write of the record.
     pub fn is_due(&self) -> bool {
         let is_stored = |stored: &Record| {
             let has = |(key, it): (_, &Witnessed)| stored.others.get(key).map_or(0, |known| known.met.name) == it.met.name;
-            stored.is_refused == self.record.is_refused && self.record.others.iter().all(has)
+            stored.is_refused == self.record.is_refused && self.shows_service(stored) && self.record.others.iter().all(has)
         };
         !self.stored.as_ref().is_some_and(is_stored)
     }
 
     /// The record to write. If it has too many folders, those of former members go first.
-    pub fn next_record(&mut self, is_member: impl Fn(u64) -> bool) -> Record {
+    pub fn next_record(&mut self, members: &[u64]) -> Record {
+        self.checked_by.retain(|node| members.contains(node));
+        self.is_checked_by_all = !self.checked_by.is_empty() && self.checked_by.len() + 1 == members.len() && !self.record.is_refused;
+        self.record.served = if self.is_checked_by_all { Served::Never } else { self.record.served.max(self.served) };
         let others = &mut self.record.others;
         if others.len() > FOLDERS_MAX {
-            others.retain(|(node, _), _| is_member(*node));
+            others.retain(|(node, _), _| members.contains(node));
         }
         while others.len() > FOLDERS_MAX {
             others.pop_first();
@@ -265,7 +295,7 @@ impl Standing {
 
     /// This node's life, and then the lives of the nodes that are meant. None: its own life is not durable yet, or it is refused.
     pub fn testimony(&self, is_meant: impl Fn(u64) -> bool) -> Option<Vec<Life>> {
-        let stored = self.stored.as_ref().filter(|_| self.set_back.is_none())?;
+        let stored = self.stored.as_ref().filter(|_| !self.record.is_refused)?;
         let own = Life { node: self.node, folder: stored.folder, moment: Moment { position: stored.position, ..*stored.chain.back()? } };
         let others = self.record.others.iter().filter(|((node, _), _)| is_meant(*node));
         let others = others.flat_map(|(&(node, folder), it)| [it.met, it.heard].map(|moment| Life { node, folder, moment }));
@@ -279,21 +309,20 @@ impl Standing {
         Some(lives)
     }
 
-    /// Whether this folder has every life of its node among `lives`. If not, it is refused for good.
+    /// Whether this folder has every life of its node that another node's testimony has. If not, it is refused for good.
     pub fn check(&mut self, lives: &[Life]) -> bool {
         let Record { folder, position, chain, .. } = &self.record;
         let is_ours = |life: &&Life| life.node == self.node && (life.folder == *folder || *folder == ANY_FOLDER);
         let mut witnessed = lives.iter().filter(is_ours).filter(|_| !Planted::OlderFolderServes.is_in(self.planted));
-        let lacking = witnessed.find_map(|Life { moment, .. }| {
-            let later = chain.partition_point(|first| first.position <= moment.position);
-            let life = chain.get(later.checked_sub(1)?)?;
-            (life.name != moment.name || moment.position > *position).then_some(later < chain.len())
+        let lacks_one = witnessed.any(|Life { moment, .. }| {
+            let life = chain.partition_point(|first| first.position <= moment.position).checked_sub(1);
+            life.is_some_and(|life| chain[life].name != moment.name || moment.position > *position)
         });
-        if let Some(has_run_before) = lacking {
-            self.set_back.get_or_insert(SetBack { may_have_voted: has_run_before || self.may_have_voted });
-            self.record.is_refused = true;
+        if lacks_one {
+            (self.record.is_refused, self.record.served) = (true, self.record.served.max(self.served));
         }
-        self.set_back.is_none()
+        self.checked_by.extend(lives.first().map(|sender| sender.node).filter(|node| *node != self.node));
+        !self.record.is_refused
     }
 
     /// The other end of a link has passed the check against `told`, this node's introduction. Returns false if this node has met another
@@ -309,18 +338,18 @@ impl Standing {
             it.heard = Moment::default();
         }
         it.met = if it.met.name == life.moment.name { it.met.max(life.moment) } else { life.moment };
-        self.may_have_voted = true;
+        self.served = Served::WithPeers;
         true
     }
 
     /// Whether a link with this life may be used.
     pub fn has_stored(&self, life: &Life) -> bool {
-        self.set_back.is_none() && self.stored.as_ref().is_some_and(|stored| stored.has_met(life))
+        !self.record.is_refused && self.stored.as_ref().is_some_and(|stored| stored.has_met(life) && self.shows_service(stored))
     }
 
     /// The node serves, and has a quorum without any link.
     pub fn vote_alone(&mut self) {
-        self.may_have_voted = true;
+        self.served = self.served.max(Served::Alone);
     }
 
     /// The folders that another node is known to have had.

@@ -123,6 +123,8 @@ pub enum Change {
     /// The node may lack what it has acknowledged. It owns nothing any more, and takes all of it over again (`renewal`).
     Renew {
         node: u64,
+        /// It may have voted without that. Its Raft groups are then founded anew.
+        has_voted: bool,
     },
     /// Other racks, or other weights of several nodes, at once.
     Seat(Vec<Seating>),
@@ -558,7 +560,7 @@ impl Topology {
             Change::MoveDone { vnodes } => next.flip(vnodes).and_then(|()| next.end_resize())?,
             Change::Raise { version } => next.raise(*version)?,
             Change::Relocate { node, native, gossip, cores } => next.relocate(*node, (native, gossip), *cores)?,
-            Change::Renew { node } => next.renew(*node)?,
+            Change::Renew { node, has_voted } => next.renew(*node, *has_voted)?,
             Change::Found if self.is_founded() => return Err(Refused::Founded),
             Change::Found => {}
             Change::Cancel | Change::CancelKeepingNewcomer if self.pending.is_empty() => return Err(Refused::NothingPending),
@@ -704,6 +706,7 @@ impl Topology {
             }
             self.since[vnode as usize] = self.epoch;
         }
+        self.settings.fork.take_if(|_| self.pending.is_empty());
         Ok(())
     }
 

@@ -8,17 +8,19 @@
 //!
 //! A replica that has lost a base or has `damage` asks for a copy, too. It takes only the tables, and keeps its log.
 
-use super::folder::{START, Start};
+use super::folder::{self, START, Start};
 use super::replica::backlog::read_entries;
 use super::replica::{Over, Replica};
 use super::resources::Direction;
 use super::{founding, lost_base};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_cluster::groups::databases::TERMS_OF_EPOCH;
 use ringkv_cluster::raft::codec::{put_id, put_members, read_id, read_members};
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
 use ringkv_engine::folder::recover::{TABLES, remove_all};
+use ringkv_engine::folder::set_aside::SET_BACK;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::disk::budget::Urgency;
 use ringkv_io::driver::op::OpenHow;
@@ -292,6 +294,9 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             replica.io.within(TURN_MAX, replica.changed.until(|| replica.leader() != Some(from))).await;
             fetched = Ok(None);
         }
+        if matches!(fetched, Ok(Some(_))) && replica.may_have_forked() && replica.status().has_data() {
+            fetched = set_aside(&replica).await.and(fetched);
+        }
         match fetched {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
             Ok(Some((applied, members))) if replica.lacks(applied) => replica.end(Over::Replaced(Start { applied, members, ..start })),
@@ -306,6 +311,16 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             Err(error) => replica.end(Over::Failed(error)),
         }
     }
+}
+
+/// A log that has forked may have the last copy of acknowledged writes. So only the operator removes its data.
+async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
+    let epoch = replica.setup.nodes.placement().map_or(0, |placement| placement.first_term / TERMS_OF_EPOCH);
+    let aside = replica.setup.plan.data.with_file_name(format!("{SET_BACK}{epoch}"));
+    folder::snapshot(replica, None, &aside).await?;
+    let name = replica.setup.name();
+    replica.setup.host.warn(&format!("this node's copy of {name} may differ from the leader's, and is kept in {}", aside.display()));
+    Ok(())
 }
 
 /// Takes the leader's backlog. If a copy is needed instead, and may begin, returns its stream and this node's turn.

@@ -4,7 +4,7 @@
 use super::folder::Start;
 use super::replica::{Over, Replica};
 use ringkv_cluster::groups::FIRST;
-use ringkv_cluster::groups::databases::Placement;
+use ringkv_cluster::groups::databases::{Placement, TERMS_OF_EPOCH};
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
 use ringkv_io::executor::signal::all;
@@ -17,8 +17,6 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Other groups remember a group's terms. So if all its replicas are lost, it must begin above them: each epoch has so many.
-const TERMS_OF_EPOCH: u64 = 1 << 16;
 /// Nodes that are asked at a time.
 const AT_ONCE: usize = 32;
 
@@ -36,7 +34,10 @@ pub(crate) async fn keep_looking(replica: Rc<Replica>) {
             pause = LOOK_EVERY;
             continue;
         };
-        if !placement.can_elect_without(&replica.members(), |_| true) || !placement.holders().contains(&replica.me) {
+        if replica.may_have_forked()
+            || !placement.can_elect_without(&replica.members(), |_| true)
+            || !placement.holders().contains(&replica.me)
+        {
             look(&replica, &placement).await;
             pause = (pause * 2).min(LOOK_EVERY_MAX);
         }
@@ -59,6 +60,7 @@ async fn look(replica: &Replica, placement: &Placement) {
     let is_settled = |status: &Status| status.serves && status.epoch == placement.epoch && status.settled_epoch >= placement.since;
     let is_first = replica.setup.nodes.group() == FIRST;
     let rank = |node| if is_first { node } else { u64::from(placement.owners.first() == Some(&node)) };
+    // Other groups remember a group's terms. So it must begin above them, even if all its replicas are lost.
     if !is_first {
         said.values_mut().for_each(|status| status.term = status.term.max(placement.since * TERMS_OF_EPOCH));
     }

@@ -407,6 +407,15 @@ impl Replica {
         !has_data && !is_owner() && !Planted::NewcomerVotes.is_in(self.planted)
     }
 
+    fn first_term(&self) -> u64 {
+        self.setup.nodes.placement().map_or(0, |placement| placement.first_term)
+    }
+
+    /// Whether the log may differ from that of another replica in committed entries. The group is then founded anew.
+    pub(crate) fn may_have_forked(&self) -> bool {
+        self.state.borrow().group.last().term < self.first_term()
+    }
+
     /// Whether a newcomer may have a copy now. That needs a lease: a deposed leader may not know that the newcomer has been a voter.
     pub(crate) fn admits(&self, newcomer: NodeId) -> bool {
         let mut is_admitted = false;
@@ -421,6 +430,9 @@ impl Replica {
     }
 
     fn on_raft_message(&self, from: NodeId, generation: Option<Generation>, message: Message<Payload>, now: Mono) {
+        if message.term < self.first_term() {
+            return;
+        }
         let has_data = self.state.borrow().group.last().index > 0;
         if self.is_newcomer(self.me, has_data) {
             if matches!(message.body, Body::Append { .. } | Body::Install { .. }) {

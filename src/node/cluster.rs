@@ -23,7 +23,7 @@ use ringkv_config::{ClusterConfig, Config, HostPort, exit};
 use ringkv_control::gossip::{GossipFigures, GossipSetup, Warn, to_address};
 use ringkv_engine::folder::recover::{NodeConfig, NodeStore};
 use ringkv_engine::format::Identity;
-use ringkv_engine::format::layout::{Layout, parse_layout};
+use ringkv_engine::format::layout::{BadLayout, Layout, parse_layout};
 use ringkv_engine::in_place::STANDING;
 use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
@@ -185,7 +185,10 @@ fn layout_of(config: &Config, cluster: &ClusterConfig) -> Result<Option<Layout>,
     let path = config.data.join("LAYOUT");
     let failure = |code, why: String| Failure::new(code, format!("{}: {why}", path.display()));
     let layout = match host::read(&path) {
-        Ok(bytes) => parse_layout(&bytes).map_err(|bad| failure(exit::DATA_DAMAGED, bad.to_string()))?,
+        Ok(bytes) => parse_layout(&bytes).map_err(|bad| match bad {
+            BadLayout::Damaged(_) => failure(exit::DATA_DAMAGED, format!("{bad}; replace this node: ringkv cluster replace ID NEW")),
+            BadLayout::TooNew => failure(exit::DATA_DAMAGED, bad.to_string()),
+        })?,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failure(exit::FAILED, error.to_string())),
     };
@@ -221,7 +224,7 @@ fn make_folder(config: &Config, identity: Identity, vnodes: u32, backend: Backen
     let (data, cores) = (config.data.clone(), config.cores.len() as u16);
     let layout = NodeConfig { cores, vnodes, identity: Some(identity), core_of };
     let made = run_briefly(backend, |io| async move { NodeStore::open(&io, Path::new(&data), layout).await.map(drop) })?;
-    made.map_err(|error| Failure::from(StartFailure::from(error).about(&config.data)))
+    made.map_err(|error| Failure::from(StartFailure::from(error).about(&config.data).with_remedy(&config.data, identity.node)))
 }
 
 /// Runs a task on an executor that lives no longer than this.

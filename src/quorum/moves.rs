@@ -642,7 +642,7 @@ pub(crate) fn handle_move(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head
             cluster.answer_move(&ticket, &MoveMessage::Taken(taken));
         }
         MoveMessage::Words(words) if cluster.core() == 0 => cluster.carry_out_words(ticket, words),
-        MoveMessage::Renew { node } if cluster.core() == 0 => renewal::answer(cluster, ticket, node),
+        MoveMessage::Renew { node, has_voted } if cluster.core() == 0 => renewal::answer(cluster, ticket, node, has_voted),
         _ => cluster.refuse_peer(&ticket, Refusal::NotReplica),
     }
 }

@@ -156,7 +156,7 @@ impl Run {
         let nodes: Vec<Node> = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), &mut prng)).collect();
         let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.watcher())).collect();
         let (owners, all) = (vec![1, 2, 3], (1..=NODES as u64).collect());
-        let placement = Arc::new(Placement { epoch: 2, since: 1, destination: owners.clone(), owners, nodes: all, leaving: None });
+        let placement = Arc::new(Placement { epoch: 2, since: 1, destination: owners.clone(), owners, nodes: all, ..Placement::default() });
         Run {
             setup: setup.clone(),
             world,

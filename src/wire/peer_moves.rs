@@ -181,6 +181,8 @@ pub enum MoveMessage {
     /// To core 0 of a member, from `STANDING_VERSION` on: the folder of this node was set back, so it is to own its vnodes anew (I4).
     Renew {
         node: u64,
+        /// It may have voted with other nodes on that folder.
+        has_voted: bool,
     },
     Renewal(Renewal),
 }
@@ -267,8 +269,9 @@ pub fn encode_body(out: &mut Vec<u8>, head: Head, message: &MoveMessage) -> u16 
             put_bytes(out, text.as_bytes());
             if said.is_ok() { kind::DONE } else { kind::NOT_DONE }
         }
-        MoveMessage::Renew { node } => {
+        MoveMessage::Renew { node, has_voted } => {
             out.extend_from_slice(&node.to_le_bytes());
+            out.push(u8::from(*has_voted));
             kind::RENEW
         }
         MoveMessage::Renewal(renewal) => {
@@ -376,7 +379,7 @@ pub fn decode_body(kind: u16, bytes: &[u8]) -> Result<(Head, MoveMessage), WireE
             kind::WORDS => MoveMessage::Words(body.text()?),
             kind::DONE => MoveMessage::Said(Ok(body.text()?)),
             kind::NOT_DONE => MoveMessage::Said(Err(body.text()?)),
-            kind::RENEW => MoveMessage::Renew { node: body.u64()? },
+            kind::RENEW => MoveMessage::Renew { node: body.u64()?, has_voted: body.flag()? },
             kind::RENEWED => MoveMessage::Renewal(Renewal::Decided(body.topology()?)),
             kind::RENEW_LATER => MoveMessage::Renewal(Renewal::Later(body.text()?)),
             kind::RENEW_NEVER => MoveMessage::Renewal(Renewal::Never(body.text()?)),
@@ -472,7 +475,7 @@ pub fn examples() -> Vec<MoveMessage> {
         MoveMessage::Words("leave 3".to_owned()),
         MoveMessage::Said(Ok("done".to_owned())),
         MoveMessage::Said(Err("there is no node 3".to_owned())),
-        MoveMessage::Renew { node: 3 },
+        MoveMessage::Renew { node: 3, has_voted: true },
         MoveMessage::Renewal(Renewal::Decided(vec![1, 2])),
         MoveMessage::Renewal(Renewal::Later("node 2 is down".to_owned())),
         MoveMessage::Renewal(Renewal::Never("there is no node 3".to_owned())),

@@ -4,8 +4,8 @@
 //! then. So a node that has left the cluster is needed no more.
 //!
 //! One rule founds the group wherever nobody can be elected: in a new cluster, on a node that was alone, after a restore from snapshots,
-//! and after most nodes were given up. Every node must say what it has, all at one epoch. The node with the newest log founds the group,
-//! at a term and an index beyond all that it has heard of. So every other replica takes a copy of its data.
+//! after most nodes were given up, and where the logs may have forked. Every node must say what it has, all at one epoch. The node with the
+//! newest log founds the group, at a term and an index beyond all that it has heard of. So every other replica takes a copy of its data.
 //!
 //! A vnode without a group flips at once. So an empty group is not founded during a move: its voters could be nodes that have just left.
 
@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A new group begins so many terms and entries beyond the newest that any node has.
 pub const LEAP: u64 = 1 << 10;
+/// Each epoch has so many terms. A group that begins with those of the present epoch is above all that it has ever had.
+pub const TERMS_OF_EPOCH: u64 = 1 << 16;
 
 /// What the topology says about the databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,18 +34,22 @@ pub struct Placement {
     pub nodes: Vec<NodeId>,
     /// The node that leaves or is replaced. It may be dead.
     pub leaving: Option<NodeId>,
+    /// The logs of earlier terms may have forked. Nobody leads, votes or acknowledges in those terms any more.
+    pub first_term: u64,
 }
 
 impl Placement {
     /// Of the group that the owners of a vnode have. None until the cluster is founded.
     pub fn of_vnode(topology: &Topology, vnode: u32) -> Option<Placement> {
         let (nodes, replicas) = (topology.nodes(), topology.group_replicas(vnode));
-        let ids = |places: &[u16]| places.iter().map(|at| nodes[usize::from(*at)].spec.id).collect();
+        let ids = |places: &[u16]| Vec::from_iter(places.iter().map(|at| nodes[usize::from(*at)].spec.id));
+        let destination = ids(replicas.pending.unwrap_or(replicas.owners));
         topology.is_founded().then(|| Placement {
             epoch: topology.epoch(),
             since: topology.epoch_of(vnode),
             owners: ids(replicas.owners),
-            destination: ids(replicas.pending.unwrap_or(replicas.owners)),
+            first_term: topology.fork_among(&destination).map_or(0, |epoch| epoch.saturating_mul(TERMS_OF_EPOCH)),
+            destination,
             nodes: nodes.iter().map(|node| node.spec.id).collect(),
             leaving: nodes.iter().find(|node| node.state == NodeState::Leaving).map(|node| node.spec.id),
         })
@@ -87,10 +93,17 @@ impl Placement {
         let silent: Vec<NodeId> = self.nodes.iter().copied().filter(|node| !said.contains_key(node)).collect();
         let has_heard_all = silent.iter().all(|node| self.leaving == Some(*node)) && self.most_owners(|node| said.contains_key(&node));
         let is_calm = said.values().all(|status| status.epoch == self.epoch && !status.has_leader);
-        let (newest, _) = said.iter().max_by_key(|(node, status)| (status.last, self.owners.contains(node), rank(**node), **node))?;
+        let (newest, Status { last: (last_term, _), .. }) =
+            said.iter().max_by_key(|(node, status)| (status.last, self.owners.contains(node), rank(**node), **node))?;
         let can_elect = self.can_elect_without(members, |node| said.get(&node).is_some_and(|status| !status.has_data()));
         let may_flip = self.owners != self.destination && !said.values().any(Status::has_data);
-        if can_elect || may_flip || !has_heard_all || !is_calm || *newest != me || !self.nodes.contains(&me) {
+        if can_elect && *last_term >= self.first_term
+            || may_flip
+            || !has_heard_all
+            || !is_calm
+            || *newest != me
+            || !self.nodes.contains(&me)
+        {
             return None;
         }
         // The silent node may have founded a group that nobody has heard of. This one must be newer.
@@ -99,7 +112,7 @@ impl Placement {
         let voters: BTreeSet<NodeId> = self.owners.iter().copied().chain([me]).collect();
         // At the epoch before, so that the first leader goes on to the destination.
         let members = Members::new(self.since - 1, &Vec::from_iter(voters));
-        Some((EntryId { term: beyond(|status| status.term)?, index: beyond(|status| status.last.1)? }, members))
+        Some((EntryId { term: beyond(|status| status.term)?.max(self.first_term), index: beyond(|status| status.last.1)? }, members))
     }
 }
 
@@ -108,7 +121,7 @@ mod tests {
     use super::*;
 
     fn placement(owners: &[NodeId], nodes: &[NodeId]) -> Placement {
-        Placement { epoch: 5, since: 3, owners: owners.into(), destination: owners.into(), nodes: nodes.into(), leaving: None }
+        Placement { epoch: 5, since: 3, owners: owners.into(), destination: owners.into(), nodes: nodes.into(), ..Placement::default() }
     }
 
     /// Nodes with the indexes of their last entries.
@@ -139,6 +152,16 @@ mod tests {
         let found = placement(&[1], &[1, 4]).founding(1, &members, &said(&[(1, 9), (4, 0)]));
         assert_eq!(found, Some((EntryId { term: LEAP, index: 9 + LEAP }, Members::new(2, &[1]))));
         assert_eq!(founders(&placement(&[1], &[1]), &Members::new(6, &[1, 2, 3]), &said(&[(1, 9)])), [0_u64; 0], "its topology is old");
+    }
+
+    #[test]
+    fn logs_that_may_have_forked_give_way_to_the_newest_once() {
+        let healing = Placement { destination: vec![1, 2, 3], first_term: 3 * TERMS_OF_EPOCH, ..placement(&[1, 3], &[1, 2, 3]) };
+        let (members, mut said) = (Members::new(2, &[1, 2, 3]), said(&[(1, 9), (2, 0), (3, 8)]));
+        assert_eq!(founders(&healing, &members, &said), [1]);
+        let (first, members) = healing.founding(1, &members, &said).unwrap();
+        said.get_mut(&1).unwrap().last = (first.term, first.index);
+        assert_eq!((first.term, founders(&healing, &members, &said)), (healing.first_term, vec![]));
     }
 
     #[test]

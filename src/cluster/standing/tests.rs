@@ -28,7 +28,7 @@ impl Node {
     }
 
     fn store(&mut self) {
-        let record = self.standing.next_record(|_| true);
+        let record = self.standing.next_record(&[0, 1, 2, 3]);
         self.disk = Some(record.encode());
         self.standing.on_stored(record);
         assert!(!self.standing.is_due());
@@ -74,7 +74,7 @@ fn no_number_of_starts_mends_a_chain() {
             (0..10).for_each(|_| one.store());
         }
         assert!(!link(&mut one, &mut two) && !two.is_refused());
-        assert_eq!(one.standing.set_back(), Some(SetBack { may_have_voted: starts > 1 }));
+        assert_eq!(one.standing.set_back(), Some(SetBack { served: Served::Never }));
         one.start(30);
         assert!(one.is_refused(), "the refusal outlasts a start");
     }
@@ -105,8 +105,30 @@ fn a_witness_tells_others_and_is_not_talked_out_of_what_it_has_met() {
     assert!(link(&mut one, &mut three), "node 3 never met the lost life");
     three.tell(&mut two_again);
     two_again.tell(&mut one);
-    assert_eq!(one.standing.set_back(), Some(SetBack { may_have_voted: true }));
+    assert_eq!(one.standing.set_back(), Some(SetBack { served: Served::WithPeers }));
     assert!(!link(&mut one, &mut two));
+}
+
+#[test]
+fn the_alarm_outlasts_starts_until_all_members_have_checked_the_folder() {
+    let ((mut one, mut two), mut three) = (set_back(), Node::new(3, 30));
+    one.start(12);
+    assert!(link(&mut one, &mut three));
+    one.start(13);
+    assert!(!link(&mut one, &mut two));
+    one.start(14);
+    assert_eq!(one.standing.set_back(), Some(SetBack { served: Served::WithPeers }));
+
+    let mut nodes = [0, 1, 2, 3].map(|id| Node::new(id, 10 * id + 1));
+    let [first, others @ ..] = &mut nodes;
+    assert!(others.iter_mut().all(|other| link(first, other)));
+    let copy = first.disk.clone();
+    first.start(2);
+    assert!(link(first, &mut others[0]));
+    first.disk = copy;
+    first.start(3);
+    assert!(!link(first, &mut others[0]));
+    assert_eq!(first.standing.set_back(), Some(SetBack { served: Served::Never }));
 }
 
 #[test]

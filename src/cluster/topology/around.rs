@@ -60,7 +60,7 @@ impl Topology {
         if let Some(node) = down(first).filter(|_| outage.has_singles && next[0] != first && !self.is_replaced(first)) {
             return Some(Refused::OnlyCopyDown { node });
         }
-        let mut takers = self.factors().flat_map(|rf| takers_among(self.owners_for(vnode, rf), prefix(next, rf)));
+        let mut takers = self.factors().flat_map(|rf| takers_among(self.owners_for(vnode, rf), prefix(next, rf), self.version));
         takers.find_map(down).map(|node| Refused::TakerDown { node })
     }
 

@@ -4,14 +4,18 @@
 //! majority of the others (M2). Of three or five owners, every majority of the others meets every majority of all.
 //!
 //! The other nodes decide this without it. So it has never promised or accepted anything for the epoch that follows.
+//!
+//! If the node has voted on its old folder, the logs of its Raft groups may have *forked*: two replicas can have other entries under the
+//! same term and index. Raft cannot notice or mend that. So these groups are founded anew on the newest log (`groups::databases`).
 
 use super::around::list_of;
+use super::settings::Fork;
 use crate::topology::{Refused, Topology};
 use ringkv_base::limits::{RF_DEFAULT, RF_MAX};
 
 impl Topology {
     /// Moves that are under way go on. Those that involve the node begin again.
-    pub(super) fn renew(&mut self, id: u64) -> Result<(), Refused> {
+    pub(super) fn renew(&mut self, id: u64, has_voted: bool) -> Result<(), Refused> {
         let (node, largest) = (self.find(id)?, self.largest_factor());
         if self.resize().is_some() || self.next_group_size.is_some() {
             return Err(Refused::MovePending { vnodes: self.pending.len() });
@@ -30,7 +34,15 @@ impl Topology {
             self.since[vnode as usize] = self.epoch;
             self.disown(vnode, node);
         }
+        if has_voted {
+            self.settings.fork = Some(Fork { node: id, epoch: self.epoch });
+        }
         Ok(())
+    }
+
+    /// The epoch that has renewed one of these nodes after it had voted. It is forgotten when all moves have ended.
+    pub(crate) fn fork_among(&self, nodes: &[u64]) -> Option<u64> {
+        self.settings.fork.filter(|fork| nodes.contains(&fork.node)).map(|fork| fork.epoch)
     }
 
     /// No other node moves up: it would count as an owner of data that it does not have.
@@ -64,6 +76,10 @@ mod tests {
         Topology::found(1, 64, (1..=nodes).map(spec).collect()).unwrap().with_factors([factor].into_iter()).founded().unwrap()
     }
 
+    fn renew(node: u64, has_voted: bool) -> Change {
+        Change::Renew { node, has_voted }
+    }
+
     fn finish(topology: &Topology) -> Topology {
         apply(topology, Change::MoveDone { vnodes: topology.moving().collect() }).unwrap()
     }
@@ -74,7 +90,8 @@ mod tests {
             let calm = founded(nodes, factor);
             for before in [apply(&calm, Change::Join(spec(20))).unwrap(), calm] {
                 // A second time is the same, because the first answer may be lost.
-                let renewed = apply(&apply(&before, Change::Renew { node: 2 }).unwrap(), Change::Renew { node: 2 }).unwrap();
+                let renewed = apply(&apply(&before, renew(2, true)).unwrap(), renew(2, false)).unwrap();
+                assert_eq!([&renewed, &finish(&renewed)].map(|it| it.fork_among(&[2])), [Some(before.epoch() + 1), None]);
                 for (vnode, rf) in (0..64).flat_map(|vnode| [(vnode, 3), (vnode, factor.max(3))]) {
                     let others = Vec::from_iter(before.replicas(vnode, rf).owners.iter().copied().filter(|index| *index != 1));
                     assert_eq!(renewed.replicas(vnode, rf).owners, others);
@@ -94,10 +111,10 @@ mod tests {
 
     #[test]
     fn a_node_is_not_renewed_where_the_others_may_lack_a_write() {
-        let refused = |topology: &Topology| apply(topology, Change::Renew { node: 1 }) == Err(Refused::TooFewCopies { id: 1 });
+        let refused = |topology: &Topology| apply(topology, renew(1, false)) == Err(Refused::TooFewCopies { id: 1 });
         assert!(refused(&founded(1, 3)) && refused(&founded(2, 3)) && refused(&founded(4, 5)));
         for three_or_five in [founded(3, 3), founded(5, 5)] {
-            let healing = apply(&three_or_five, Change::Renew { node: 2 }).unwrap();
+            let healing = apply(&three_or_five, renew(2, false)).unwrap();
             assert!(refused(&healing) && refused(&apply(&healing, Change::Cancel).unwrap()) && !refused(&finish(&healing)));
         }
     }

@@ -44,6 +44,13 @@ pub struct Resize {
     pub to: u8,
 }
 
+/// A node that has voted on a folder that was set back, and the epoch that has renewed it (`renewal`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fork {
+    pub node: u64,
+    pub epoch: u64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
     /// By `Work`, in MiB a second; 0 is the default.
@@ -51,20 +58,25 @@ pub(super) struct Settings {
     /// The namespaces whose replicas have changed. The table of namespaces keeps the number that each was created with.
     copies: BTreeMap<NamespaceId, u8>,
     pub resize: Option<Resize>,
+    pub fork: Option<Fork>,
 }
 
+const NO_RESIZE: Resize = Resize { namespace: 0, from: 0, to: 0 };
+
 impl Settings {
-    /// Varints: the rates; a count, and as many namespaces with their replicas (1); the namespace, `from` (1) and `to` (1) of a resize.
+    /// Varints: the rates; a count, and as many namespaces with their replicas (1); the namespace, `from` (1) and `to` (1) of a resize,
+    /// or zeros if only a fork follows; node and epoch of a fork.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         self.rates_mib.into_iter().chain([self.copies.len() as u64]).for_each(|number| put_varint(out, number));
         for (namespace, copies) in &self.copies {
             put_varint(out, u64::from(*namespace));
             out.push(*copies);
         }
-        if let Some(Resize { namespace, from, to }) = self.resize {
+        if let Some(Resize { namespace, from, to }) = self.resize.or(self.fork.and(Some(NO_RESIZE))) {
             put_varint(out, namespace.into());
             out.extend([from, to]);
         }
+        self.fork.into_iter().flat_map(|fork| [fork.node, fork.epoch]).for_each(|number| put_varint(out, number));
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Settings, Malformed> {
@@ -73,7 +85,8 @@ impl Settings {
         let copies = (0..reader.varint()?).map(|_| Ok((namespace(reader)?, reader.u8()?))).collect::<Result<_, Malformed>>()?;
         let resize =
             if reader.is_empty() { None } else { Some(Resize { namespace: namespace(reader)?, from: reader.u8()?, to: reader.u8()? }) };
-        Ok(Settings { rates_mib, copies, resize })
+        let fork = if reader.is_empty() { None } else { Some(Fork { node: reader.varint()?, epoch: reader.varint()? }) };
+        Ok(Settings { rates_mib, copies, resize: resize.filter(|resize| *resize != NO_RESIZE || fork.is_none()), fork })
     }
 }
 
@@ -151,10 +164,11 @@ impl Topology {
     }
 
     pub(super) fn has_sound_settings(&self) -> bool {
-        let Settings { rates_mib, copies, resize } = &self.settings;
+        let Settings { rates_mib, copies, resize, fork } = &self.settings;
         let mut factors = copies.values().copied().chain(resize.iter().flat_map(|it| [it.from, it.to]));
         rates_mib.iter().all(|mib| mib <= RATES_MIB.end())
             && factors.all(|rf| self.has_factor(rf.into()))
+            && fork.is_none_or(|fork| fork.epoch <= self.epoch)
             && (resize.is_none() || self.pending.len() == self.owners.len())
     }
 }

@@ -19,6 +19,7 @@ use crate::coordinator::Planted;
 use crate::quorum::majority;
 use crate::repair::forget::{self, Marks};
 use crate::topology::Topology;
+use ringkv_base::limits::SHRINKING_VERSION;
 use ringkv_base::record::NamespaceId;
 pub use ringkv_wire::peer_moves::{MarksIn, MarksOf, Move, Part};
 use std::collections::{BTreeMap, BTreeSet};
@@ -236,13 +237,14 @@ pub fn all_takers(topology: &Topology, vnode: u32) -> BTreeSet<u64> {
 /// Who takes a vnode over for namespaces with `rf` replicas: its pending owners that do not own it.
 fn takers(topology: &Topology, vnode: u32, rf: usize) -> Vec<u64> {
     let replicas = topology.replicas(vnode, rf);
-    let new = takers_among(replicas.owners, replicas.pending.unwrap_or_default());
+    let new = takers_among(replicas.owners, replicas.pending.unwrap_or_default(), topology.version());
     new.map(|index| topology.nodes()[usize::from(index)].spec.id).collect()
 }
 
-/// If the owners become two fewer, a majority of those that stay may lack a write. Then they take over, too.
-pub(super) fn takers_among<'a>(owners: &'a [u16], pending: &'a [u16]) -> impl Iterator<Item = u16> + use<'a> {
-    let shrinks = pending.len() + 2 <= owners.len();
+/// Each write is on at least half of the owners. If the majority becomes smaller, one of those that stay may lack it. Then they take
+/// over, too. Nodes of release 0.1.15 do so only if two owners go.
+pub(super) fn takers_among<'a>(owners: &'a [u16], pending: &'a [u16], version: u16) -> impl Iterator<Item = u16> + use<'a> {
+    let shrinks = majority(pending.len()) < majority(owners.len()) && (version >= SHRINKING_VERSION || pending.len() + 2 <= owners.len());
     pending.iter().copied().filter(move |index| shrinks || !owners.contains(index))
 }
 
@@ -408,6 +410,17 @@ mod tests {
         };
         assert_eq!(without(5), 0);
         assert!(without(3) < 16 && without(1) < 16);
+    }
+
+    #[test]
+    fn every_majority_has_a_write_however_the_owners_shrink() {
+        let all = [0, 1, 2, 3, 4];
+        for (before, after) in (1..=5usize).flat_map(|before| (1..before).map(move |after| (before, after))) {
+            let takers = takers_among(&all[..before], &all[..after], SHRINKING_VERSION).count();
+            // Those that go had the write.
+            let holders = before.div_ceil(2).saturating_sub(before - after).max(takers);
+            assert!(holders + majority(after) > after, "{before} owners become {after}");
+        }
     }
 
     #[test]

@@ -196,7 +196,9 @@ impl Replica {
 
     /// Why this leader cannot go on, whether or not another one could.
     fn reason_to_stop(&self, silence_max: Duration) -> Option<&'static str> {
-        if !self.members().agree(|node| self.has_heard(node, silence_max)) {
+        if self.may_have_forked() {
+            Some("a node has voted on a data folder that was set back")
+        } else if !self.members().agree(|node| self.has_heard(node, silence_max)) {
             Some("it hears no majority of their nodes")
         } else if self.disk() == Disk::Stuck {
             Some("its disk hangs")
@@ -336,7 +338,8 @@ impl Replica {
         let (Timers { campaign_at, led_term, .. }, term) = (&self.timers, self.state.borrow().group.term());
         let last = self.state.borrow().group.last();
         let disk = self.disk();
-        if !self.is_free() || !self.may_vote_for(last) || self.setup.host.clock_trouble().is_some() || disk >= Disk::Slow {
+        let is_log_fit = self.may_vote_for(last) && !self.may_have_forked();
+        if !self.is_free() || !is_log_fit || self.setup.host.clock_trouble().is_some() || disk >= Disk::Slow {
             led_term.set(None);
             return campaign_at.set(None);
         }

@@ -7,6 +7,9 @@ use crate::format::layout::{LAYOUT, Layout};
 use ringkv_io::Io;
 use std::path::Path;
 
+/// The name of a folder with old data begins with this.
+pub const SET_BACK: &str = "set-back-";
+
 /// Moves the tables, the shards' folders and all that `is_part` names into `aside`. The layout of the next generation is written last. So a
 /// call after a crash goes on where that one ended, and a call after the end does nothing.
 ///

@@ -12,7 +12,7 @@ use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::topology::{FOUNDING_EPOCH, Topology, codec};
 use ringkv_engine::EngineError;
 use ringkv_engine::folder::recover::exists;
-use ringkv_engine::folder::set_aside::set_aside;
+use ringkv_engine::folder::set_aside::{SET_BACK, set_aside};
 use ringkv_engine::format::Identity;
 use ringkv_engine::format::layout::LAYOUT;
 use ringkv_engine::in_place::STANDING;
@@ -27,8 +27,6 @@ use std::path::Path;
 pub const ORDER: &str = "FOUND";
 const HEAL: &str = "HEAL";
 const HEAL_NEW: &str = "HEAL.new";
-/// The name of a folder with old data begins with this.
-pub const SET_BACK: &str = "set-back-";
 
 /// An only founder cannot tell a new cluster from a lost disk, and has nobody to ask. So its operator says it, by a file that counts once.
 ///

@@ -12,22 +12,22 @@ use ringkv_wire::peer_moves::{MoveMessage, Renewal};
 use std::rc::Rc;
 
 /// Answers `MoveMessage::Renew`.
-pub(crate) fn answer(cluster: &Rc<Cluster>, ticket: Ticket, node: u64) {
+pub(crate) fn answer(cluster: &Rc<Cluster>, ticket: Ticket, node: u64, has_voted: bool) {
     if !cluster.admit.begin() {
         return cluster.refuse_peer(&ticket, Refusal::Overloaded);
     }
     let ours = cluster.clone();
     drop(cluster.io.spawn(Class::Foreground, async move {
-        let renewal = renew(&ours, node).await;
+        let renewal = renew(&ours, node, has_voted).await;
         ours.answer_move(&ticket, &MoveMessage::Renewal(renewal));
         ours.admit.end();
     }));
 }
 
-async fn renew(cluster: &Rc<Cluster>, node: u64) -> Renewal {
+async fn renew(cluster: &Rc<Cluster>, node: u64, has_voted: bool) -> Renewal {
     // Its next folder must not be among them, however long this takes.
     let (folders, deadline) = (cluster.standing.lock().folders_of(node), cluster.io.now().plus(VISIT_MAX));
-    let (topology, change) = (cluster.topology(), Change::Renew { node });
+    let (topology, change) = (cluster.topology(), Change::Renew { node, has_voted });
     let proposal = Proposal { cluster: topology.cluster(), vnodes: topology.vnodes(), epoch: topology.epoch(), change: change.clone() };
     match topology.apply(&proposal) {
         _ if cluster.ring.has_singles() => return Renewal::Never("namespaces of 1 replica have no other copy".to_owned()),

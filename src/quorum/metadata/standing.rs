@@ -9,7 +9,7 @@ use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
 use ringkv_base::time::Mono;
 use ringkv_cluster::liveness::registry::Members;
-use ringkv_cluster::standing::{Log, RECORD_BYTES_MAX, Record, SetBack, Standing, Start, decode_lives, encode_lives};
+use ringkv_cluster::standing::{Log, RECORD_BYTES_MAX, Record, Served, SetBack, Standing, Start, decode_lives, encode_lives};
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
 use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
@@ -21,7 +21,7 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::plan::StartFailure;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer::Message;
-use ringkv_wire::peer_moves::Renewal;
+use ringkv_wire::peer_moves::{MoveMessage, Renewal};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -93,11 +93,12 @@ impl Keeper {
     /// Rule I4. It asks the members in turn, until one has the renewal decided.
     async fn heal(&self, members: &[SocketAddr], set_back: SetBack) -> StartFailure {
         let (cluster, io) = (&self.cluster, &self.cluster.io);
-        let (found, until) = (words::is_set_back(cluster.me, set_back.may_have_voted), io.now().plus(RENEWAL_MAX));
+        let (found, until) = (words::is_set_back(cluster.me, set_back.served != Served::Never), io.now().plus(RENEWAL_MAX));
         let never = |why: &str| StartFailure::Contradiction(format!("{found} {}", words::cannot_heal(cluster.me, why)));
+        let question = MoveMessage::Renew { node: cluster.me, has_voted: set_back.served == Served::WithPeers };
         let mut obstacle = "no member that it knows answers; if they have changed, name one with --join".to_owned();
         for address in members.iter().cycle().skip(io.random_u64() as usize % members.len().max(1)) {
-            match io.within(VISIT_MAX, ask_renewal(io, *address, &cluster.key, cluster.me)).await {
+            match io.within(VISIT_MAX, ask_renewal(io, *address, &cluster.key, &question)).await {
                 Some(Ok(Renewal::Decided(topology))) => {
                     let stored = store_renewal(io, &self.data, &topology).await;
                     return stored.map_or_else(StartFailure::from, |()| StartFailure::Heals(format!("{found} It starts again, empty.")));
@@ -121,8 +122,8 @@ impl Keeper {
     }
 
     async fn store(&mut self) -> Result<(), EngineError> {
-        let topology = self.cluster.topology();
-        let record = self.cluster.standing.lock().next_record(|node| topology.index_of(node).is_some());
+        let members = Vec::from_iter(self.cluster.topology().nodes().iter().map(|node| node.spec.id));
+        let record = self.cluster.standing.lock().next_record(&members);
         self.file.write(&record.encode()).await?;
         self.cluster.standing.lock().on_stored(record);
         Ok(())
@@ -140,7 +141,7 @@ impl Keeper {
         };
         race(self.keep_storing(), is_refused_for_long).await;
         if let Some(set_back) = set_back() {
-            let found = words::is_set_back(cluster.me, set_back.may_have_voted);
+            let found = words::is_set_back(cluster.me, set_back.served != Served::Never);
             cluster.end_for(StartFailure::Heals(format!("{found} It starts again.")));
         }
     }

@@ -53,12 +53,12 @@ pub fn fetch_topology<'a>(
 ///
 /// # Errors
 /// A sentence: why there is no answer.
-pub(crate) async fn ask_renewal(io: &Io, address: SocketAddr, key: &Key, node: u64) -> Result<Renewal, String> {
+pub(crate) async fn ask_renewal(io: &Io, address: SocketAddr, key: &Key, renew: &MoveMessage) -> Result<Renewal, String> {
     let (visit, mut question) = (Visit::begin(io, address, (key, Some(key.restores())), io.wall_ms()).await?, Vec::new());
     if visit.version < STANDING_VERSION {
         return Err(format!("{address}: its release cannot do that"));
     }
-    encode_move(&mut question, 1, HEAD, &MoveMessage::Renew { node });
+    encode_move(&mut question, 1, HEAD, renew);
     let renewal = visit.ask(question, |message| match message {
         AnyMessage::Move(MoveMessage::Renewal(renewal)) => Ok(renewal),
         _ => Err("it refuses the question".to_owned()),

@@ -44,7 +44,7 @@ fn standing_in_memory(io: &Io) -> Arc<SharedStanding> {
     let (standing, timer) = (shared.clone(), io.clone());
     drop(io.spawn(Class::Foreground, async move {
         loop {
-            let record = standing.lock().next_record(|_| true);
+            let record = standing.lock().next_record(&[]);
             standing.lock().on_stored(record);
             timer.sleep(Duration::from_millis(1)).await;
         }

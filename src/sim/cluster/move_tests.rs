@@ -1,17 +1,19 @@
-//! A move meets a write that is under way, or damage.
+//! A move meets a write that is under way, one that an owner has missed, or damage.
 
 use super::sink_tests::at;
 use crate::checks::buried::fill;
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::air::Air;
-use crate::cluster::operator::WEIGHT;
+use crate::cluster::operator::{LEAVE, WEIGHT};
 use crate::cluster::{COMPARED, Run, STUCK, VNODES, address};
 use crate::conflicts::create_namespace;
+use ringkv_base::limits::RF_MAX;
 use ringkv_base::record::{token_of, vnode_of};
 use ringkv_client::{Answer, ClientError, Data};
+use ringkv_cluster::coordinator::Planted;
 use ringkv_io::Class;
-use ringkv_wire::command::{Command, Level, LevelsAsked};
+use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, Put, WriteOptions};
 use std::path::Path;
 use std::time::Duration;
 
@@ -80,4 +82,30 @@ fn a_move_whose_damaged_source_needs_a_dead_node_advises_to_cancel_first() {
     run.world.run_for(Duration::from_secs(10));
     let status = run.say("status").unwrap();
     assert!(status.contains("say ringkv cluster cancel and then ringkv cluster leave 3"), "{status}");
+}
+
+/// Three of five have the write. Its hints are lost with their node, and no repair comes in time.
+#[test]
+fn the_owners_that_stay_take_over_when_two_leave_one_after_the_other() {
+    let mut run = Run::without_faults(1, Some(Planted::RepairOff), 5, 1);
+    run.replicas = RF_MAX;
+    run.boot().unwrap();
+    run.world.run_for(COMPARED);
+    [3, 4].into_iter().for_each(|node| run.kill(node));
+    let put = Put { key: KEY, value: b"value", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+    at(&mut run, 0, Level::Quorum, async move |quiet| quiet.insist(FIRST_NAMESPACE, || Command::Put(put.clone())).await).unwrap();
+    run.bury(0);
+    [3, 4].into_iter().for_each(|node| run.start(node));
+    assert!(run.await_ready());
+    for node in [1, 2] {
+        run.look_at_operator();
+        run.order(format!("leave {node}"), LEAVE);
+        run.world.run_until(STUCK, || run.operator.is_idle());
+    }
+    assert_eq!(run.operator.known().nodes().len(), 3);
+    run.kill(2);
+    let answer = at(&mut run, 3, Level::Quorum, async |quiet| {
+        quiet.ask(FIRST_NAMESPACE, Command::Get { key: KEY }).await.unwrap().map(|answer| matches!(answer, Answer::Value(_)))
+    });
+    assert_eq!(answer, Ok(true));
 }

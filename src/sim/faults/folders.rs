@@ -11,10 +11,11 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::gossip::holder::{holder, question};
 use ringkv_cluster::gossip::{Config, Now, Timing};
+use ringkv_engine::folder::set_aside::SET_BACK as SET_BACK_FOLDER;
 use ringkv_io::driver::op::OpenHow;
 use ringkv_io::sim::DiskImage;
 use ringkv_io::{Boxed, Io};
-use ringkv_quorum::metadata::folder::{ORDER, SET_BACK as SET_BACK_FOLDER};
+use ringkv_quorum::metadata::folder::ORDER;
 use ringkv_runtime::plan::{Plan, StartFailure};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -186,7 +187,7 @@ impl Run {
         self.folders.has_served |= self.folders.own_quorum == Some(node);
         if self.folders.emptied_at.is_none() {
             let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-            let epoch = |line: &String| line.split_once(SET_BACK_FOLDER)?.1.split(',').next()?.parse().ok();
+            let epoch = |line: &String| line.split_once(SET_BACK_FOLDER)?.1.split_once(',')?.0.parse().ok();
             self.folders.emptied_at = said.iter().rev().find_map(epoch);
         }
         let known = self.operator.known();

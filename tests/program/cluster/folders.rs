@@ -2,7 +2,8 @@
 
 use super::{databases, is_settled, partitions};
 use crate::common::cluster::{Cluster, NODES};
-use crate::common::{PATIENCE, becomes};
+use crate::common::dialogue::{answer, answers, tool_words};
+use crate::common::{PATIENCE, becomes, eventually};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::fs;
@@ -112,6 +113,41 @@ fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_com
     assert!(ended.code == exit::FAILED && says, "it cannot heal while a node is down: {ended:?}");
     cluster.kill(0);
     assert!(cluster.refused(2, &[]).err.contains("not the newest"), "the refusal outlasts its witness");
+}
+
+/// Both sides elect a leader in the same term, unless the later side starts once more.
+#[test]
+fn replicas_become_equal_again_after_a_folder_has_voted_without_a_witness() {
+    for (starts, later_writes) in [(1, 1), (1, 9), (2, 1)] {
+        let mut cluster = Cluster::start();
+        partitions::fill(cluster.node(0));
+        let write =
+            |cluster: &Cluster, at, value: u32| (0..value).for_each(|_| _ = answer(cluster.node(at), &format!("incrby key {value}")));
+        [2, 1, 0].into_iter().for_each(|at| cluster.kill(at));
+        let (data, older) = (cluster.data(1), cluster.folder.path().join("older"));
+        copy(&data, &older);
+        [0, 1].into_iter().for_each(|at| cluster.restart(at));
+        write(&cluster, 0, 5);
+        [1, 0].into_iter().for_each(|at| cluster.kill(at));
+        fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
+        for _ in 0..starts {
+            [2, 1].into_iter().for_each(|at| cluster.restart(at));
+            write(&cluster, 2, later_writes);
+            [2, 1].into_iter().for_each(|at| cluster.kill(at));
+        }
+        [0, 2].into_iter().for_each(|at| cluster.restart(at));
+        for mut client in [0, 2].map(|at| cluster.client(at, Level::Quorum)) {
+            eventually(|| client.put(b"linked", b""));
+        }
+        cluster.restart(1);
+        let mut asked = cluster.client(1, Level::One);
+        assert!(becomes(PATIENCE, || is_settled(&mut asked, NODES)), "{}", cluster.said());
+        assert!(cluster.said().contains("clients may have missed those writes"), "{}", cluster.said());
+        answers(cluster.node(1), &[("wait 2 0", ":2")]);
+        tool_words(cluster.node(1), &["database", "compare"]);
+        answers(cluster.node(1), &[("set key new", "+OK")]);
+        partitions::is_filled(cluster.node(1));
+    }
 }
 
 #[test]
