@@ -67,8 +67,13 @@ impl Quiet {
     /// One command's final answer. Err: the connection ended.
     pub(crate) async fn ask(&mut self, namespace: NamespaceId, command: Command<'_>) -> Result<Result<Answer, ClientError>, String> {
         let id = self.send(namespace, command).await?;
-        let mut answer = None;
-        while answer.is_none() {
+        self.answers([id]).await.map(|[answer]| answer)
+    }
+
+    /// The final answers to these requests, which may come in any order.
+    pub(crate) async fn answers<const N: usize>(&mut self, ids: [u64; N]) -> Result<[Result<Answer, ClientError>; N], String> {
+        let mut answers = ids.map(|_| None);
+        while answers.iter().any(Option::is_none) {
             let until = self.io.now().plus(PATIENCE);
             let chunks = within(&self.io, until, self.io.receive(&self.socket)).await.ok_or("no answer in time")?;
             let chunks = chunks.map_err(|error| error.to_string())?;
@@ -77,14 +82,14 @@ impl Quiet {
             }
             for chunk in chunks {
                 let take = |event: ringkv_client::core::Event<'_>| {
-                    if event.id == id && event.last {
-                        answer = Some(event.outcome.map(|reply| Answer::of(&reply).expect("a final answer")));
+                    if let Some(at) = ids.iter().position(|id| *id == event.id && event.last) {
+                        answers[at] = Some(event.outcome.map(|reply| Answer::of(&reply).expect("a final answer")));
                     }
                 };
                 self.core.receive(&chunk, take).map_err(|error| error.to_string())?;
             }
         }
-        Ok(answer.expect("just looked"))
+        Ok(answers.map(|answer| answer.expect("just looked")))
     }
 
     /// A write at rest, until it is done.

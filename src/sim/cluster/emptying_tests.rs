@@ -143,10 +143,16 @@ fn neither_a_replica_that_returns_nor_hints_bring_keys_back() {
 
 /// Three increments in a pipeline. An emptying may take the first ones, but none fails, counts twice, or overtakes another.
 async fn count_to_three(quiet: &mut Quiet, key: &str) -> Result<(), String> {
-    quiet.send(MADE, call(&["incrby", key, "100"])).await?;
-    quiet.send(MADE, call(&["incrby", key, "10"])).await?;
-    match quiet.ask(MADE, call(&["incrby", key, "1"])).await? {
-        Ok(Answer::Called(called)) if matches!(called.clone().data(), Ok(Data::Number(1 | 11 | 111))) => Ok(()),
+    let mut ids = [0; 3];
+    for (id, step) in ids.iter_mut().zip(["100", "10", "1"]) {
+        *id = quiet.send(MADE, call(&["incrby", key, step])).await?;
+    }
+    let sums = quiet.answers(ids).await?.map(|answer| match answer? {
+        Answer::Called(called) => called.data(),
+        other => panic!("a call is answered with {other:?}"),
+    });
+    match sums {
+        [Ok(Data::Number(100)), Ok(Data::Number(10 | 110)), Ok(Data::Number(1 | 11 | 111))] => Ok(()),
         other => Err(format!("{key}: {other:?}")),
     }
 }
