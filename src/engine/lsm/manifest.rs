@@ -434,7 +434,14 @@ async fn current(io: &Io, dir: &Path) -> Result<(String, u64), EngineError> {
 pub(crate) async fn load(io: &Io, dir: &Path, identity: Identity) -> Result<(State, u64, Replay), EngineError> {
     let (name, number) = current(io, dir).await?;
     let damaged = |file: &str, offset, what| EngineError::corrupt(&dir.join(file).display().to_string(), offset, what);
-    let bytes = read_file(io, &dir.join(&name)).await.map_err(|error| reading::or_gone(&dir.join(&name), error))?;
+    let bytes = read_file(io, &dir.join(&name)).await.map_err(|error| match error {
+        // Either of the two files may be at fault.
+        EngineError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            let what = format!("names {}, which is not there", dir.join(&name).display());
+            EngineError::Corrupt { file: dir.join(CURRENT).display().to_string(), offset: 0, what }
+        }
+        other => other,
+    })?;
     let found = replay(&bytes, identity, number).map_err(|bad| match bad {
         Bad::Damaged(offset, what) => damaged(&name, offset, what),
         Bad::TooNew => EngineError::Unsupported { file: name.clone(), what: "a later format of the manifest".to_owned() },

@@ -220,11 +220,6 @@ impl Look<'_> {
         let bytes = self.read(&current).await?;
         let (state, number, found) = match manifest::load(self.io, &dir, identity).await {
             Ok(loaded) => loaded,
-            Err(EngineError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => {
-                let line = bytes.split(|&byte| byte == b'\n').next().unwrap_or_default();
-                self.damaged(&current, 0, format!("names {name}/{}, which is not there", String::from_utf8_lossy(line).escape_default()));
-                return None;
-            }
             Err(error) => {
                 self.take(&format!("{name}/MANIFEST"), error);
                 return None;

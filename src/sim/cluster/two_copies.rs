@@ -8,6 +8,7 @@ use super::losses::create_named;
 use super::{COMPARED, Run, STUCK, address};
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::key_name;
+use crate::faults::fates::any_of;
 use crate::faults::rot::ACCEPTED;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::record::Version;
@@ -55,7 +56,8 @@ impl Run {
         let (is_replaced, pause) = (self.prng.one_in(3), Duration::from_millis(self.prng.below(2_000)));
         let roles = Roles { absent: owners[0], harmed: owners[1], other: owners[2], is_replaced, pause };
         // A harm of other files may end the node. With two nodes gone for good, the run would be one of `losses`.
-        self.play_two_copies(&roles, if is_replaced { Run::rot_tables } else { Run::rot_anything })
+        let harm = if is_replaced { Run::rot_tables } else { any_of(&mut self.prng, &[Run::rot_anything, Run::rot_ends_of_logs]) };
+        self.play_two_copies(&roles, harm)
     }
 
     pub(super) fn play_two_copies(&mut self, roles: &Roles, harm: impl FnOnce(&mut Run, usize)) -> Result<(), String> {

@@ -131,6 +131,20 @@ impl Run {
         }
     }
 
+    /// The node falls, and the newest file of each of its logs is harmed. The latest writes lie there.
+    pub(crate) fn rot_ends_of_logs(&mut self, node: usize) {
+        let prng = &mut self.prng_of_harm(node);
+        self.nodes[node].rotten_until = Some(self.world.now());
+        self.fall(node, prng.one_in(2));
+        let (world, harm) = (self.world.clone(), any_of(prng, &[Harm::WrongBytes, Harm::WrongBytes, Harm::Gone]));
+        let disk = Disk { world: &world, machine: self.nodes[node].machine };
+        let logs = Vec::from_iter(disk.kinds(&format!("{}/", self.nodes[node].data())).into_values().flatten().filter(|path| is_log(path)));
+        let ends = logs.chunk_by(|one, two| Path::new(one).parent() == Path::new(two).parent()).filter_map(|files| disk.newest(files));
+        for path in Vec::from_iter(ends.filter(|path| disk.harm(path, harm, prng))) {
+            self.note_harm(node, path.clone(), harm);
+        }
+    }
+
     pub(crate) fn note_harm(&mut self, node: usize, path: String, harm: Harm) {
         self.note(format!("node {}: {}: {path}", node + 1, harm.name()));
         self.happened(ROT);
