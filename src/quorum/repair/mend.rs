@@ -199,7 +199,7 @@ impl Job<'_> {
                 self.fetch(node, Question { places, after: Vec::new(), ..question }).await?;
             }
             if evidence == Evidence::Unproven {
-                self.bury_fragments(&ours, &pages, is_covered).await?;
+                self.bury_fragments(&ours, is_covered).await?;
             }
             cluster.engine.wait_durable(cluster.engine.last()).await?;
             let Some(after) = until else { return Ok((last, true)) };
@@ -207,10 +207,9 @@ impl Job<'_> {
         }
     }
 
-    /// A large string may have lost chunks that no witness has. Or it has lost its head, and its chunks hide those of an older string.
-    /// Every read of the key would fail, so an accepted loss deletes it.
-    async fn bury_fragments(&self, ours: &Page, pages: &[Page], is_covered: impl Fn(&[u8]) -> bool) -> Result<(), Hitch> {
-        for (place, cell) in pages.iter().chain([ours]).flat_map(|page| &page.cells).filter(|(place, _)| is_covered(place)) {
+    /// A large string may have lost chunks that no witness has. Its head would fail every read, so an accepted loss deletes the key.
+    async fn bury_fragments(&self, ours: &Page, is_covered: impl Fn(&[u8]) -> bool) -> Result<(), Hitch> {
+        for (place, cell) in ours.cells.iter().filter(|(place, _)| is_covered(place)) {
             if let Ok(Record { version, body: Body::Chunked { .. }, .. }) = parse_cell(cell)
                 && self.pass.cluster.engine.read_remains(place).await?.is_none()
             {
