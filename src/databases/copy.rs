@@ -317,6 +317,7 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
 async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
     let epoch = replica.setup.nodes.placement().map_or(0, |placement| placement.first_term / TERMS_OF_EPOCH);
     let aside = replica.setup.plan.data.with_file_name(format!("{SET_BACK}{epoch}"));
+    replica.io.make_durable_dir(&aside).await?;
     folder::snapshot(replica, None, &aside).await?;
     let name = replica.setup.name();
     replica.setup.host.warn(&format!("this node's copy of {name} may differ from the leader's, and is kept in {}", aside.display()));

@@ -90,22 +90,24 @@ fn the_owners_that_stay_take_over_when_two_leave_one_after_the_other() {
     let mut run = Run::without_faults(1, Some(Planted::RepairOff), 5, 1);
     run.replicas = RF_MAX;
     run.boot().unwrap();
-    run.world.run_for(COMPARED);
+    run.look_at_operator();
+    run.make_namespace().unwrap();
     [3, 4].into_iter().for_each(|node| run.kill(node));
     let put = Put { key: KEY, value: b"value", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
-    at(&mut run, 0, Level::Quorum, async move |quiet| quiet.insist(FIRST_NAMESPACE, || Command::Put(put.clone())).await).unwrap();
+    at(&mut run, 0, Level::Quorum, async move |quiet| quiet.insist(FIRST_NAMESPACE + 1, || Command::Put(put.clone())).await).unwrap();
     run.bury(0);
     [3, 4].into_iter().for_each(|node| run.start(node));
     assert!(run.await_ready());
     for node in [1, 2] {
         run.look_at_operator();
+        run.world.run_for(COMPARED);
         run.order(format!("leave {node}"), LEAVE);
-        run.world.run_until(STUCK, || run.operator.is_idle());
+        run.world.run_until(STUCK, || run.operator.known().index_of(node).is_none());
     }
-    assert_eq!(run.operator.known().nodes().len(), 3);
+    assert_eq!(run.operator.known().nodes().len(), 3, "{:#?} {}", run.outcome.timeline, run.operator.waits_for.borrow());
     run.kill(2);
     let answer = at(&mut run, 3, Level::Quorum, async |quiet| {
-        quiet.ask(FIRST_NAMESPACE, Command::Get { key: KEY }).await.unwrap().map(|answer| matches!(answer, Answer::Value(_)))
+        quiet.ask(FIRST_NAMESPACE + 1, Command::Get { key: KEY }).await.unwrap().map(|answer| matches!(answer, Answer::Value(_)))
     });
     assert_eq!(answer, Ok(true));
 }
