@@ -125,11 +125,11 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
     }
     drop(cluster.io.spawn(Class::Foreground, keep_reporting(cluster.clone())));
     drop(cluster.io.spawn(Class::Replication, mend::keep_mending(cluster.clone())));
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Background, async move { keep_trees(&ours).await }));
     if Planted::RepairOff.is_in(cluster.planted) {
         return;
     }
-    let ours = cluster.clone();
-    drop(cluster.io.spawn(Class::Background, async move { keep_trees(&ours).await }));
     let ours = cluster.clone();
     drop(cluster.io.spawn(Class::Background, async move { compare_all(&ours).await }));
 }
@@ -371,7 +371,7 @@ pub(crate) fn handle_repair(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, he
     });
     // A founder that has lost its disk knows of no founding (M3).
     let is_whole = is_epoch && topology.is_founded() && !cluster.engine.has_lost_in(scope.namespace, scope.vnode);
-    let is_served = is_whole && is_fenced && head.deadline_ms > 0 && !Planted::RepairOff.is_in(cluster.planted);
+    let is_served = is_whole && is_fenced && head.deadline_ms > 0;
     let served = cluster.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
     let (pair, deadline) = ((scope.namespace, scope.vnode), cluster.deadline(head.deadline_ms));
     let served = match served.unwrap_or(Serve::Answer(Answer { exchange, turn, reply: Reply::Refused })) {

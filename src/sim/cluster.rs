@@ -51,6 +51,7 @@ mod harm_tests;
 #[cfg(test)]
 mod link_tests;
 pub(crate) mod losses;
+mod lost_founder;
 #[cfg(test)]
 mod move_tests;
 #[cfg(test)]

@@ -98,16 +98,14 @@ fn the_owners_that_stay_take_over_when_two_leave_one_after_the_other() {
     run.bury(0);
     [3, 4].into_iter().for_each(|node| run.start(node));
     assert!(run.await_ready());
-    for node in [1, 2] {
-        run.look_at_operator();
-        run.world.run_for(COMPARED);
-        run.order(format!("leave {node}"), LEAVE);
-        run.world.run_until(STUCK, || run.operator.known().index_of(node).is_none());
-    }
-    assert_eq!(run.operator.known().nodes().len(), 3, "{:#?} {}", run.outcome.timeline, run.operator.waits_for.borrow());
-    run.kill(2);
-    let answer = at(&mut run, 3, Level::Quorum, async |quiet| {
+    let has_key = async |quiet: &mut Quiet| {
         quiet.ask(FIRST_NAMESPACE + 1, Command::Get { key: KEY }).await.unwrap().map(|answer| matches!(answer, Answer::Value(_)))
-    });
-    assert_eq!(answer, Ok(true));
+    };
+    for node in [1, 2] {
+        assert_eq!([3, 4].map(|node| at(&mut run, node, Level::One, has_key)), [Ok(false), Ok(false)]);
+        run.order(format!("leave {node}"), LEAVE);
+        run.await_moves().unwrap();
+    }
+    run.kill(2);
+    assert_eq!(at(&mut run, 3, Level::Quorum, has_key), Ok(true));
 }

@@ -32,6 +32,9 @@ impl Run {
         }
         let lag_ms = self.pace.lag_ms;
         self.forget_all()?;
+        if self.wants_lost_founder() {
+            return self.lose_founder();
+        }
         let wants_hardship = self.wants_hardship();
         if !wants_hardship && !self.wants_losses() {
             return self.fail_one_by_one();
