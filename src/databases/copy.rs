@@ -15,7 +15,6 @@ use super::resources::Direction;
 use super::{founding, lost_base};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_cluster::groups::databases::TERMS_OF_EPOCH;
 use ringkv_cluster::raft::codec::{put_id, put_members, read_id, read_members};
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
@@ -294,12 +293,16 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             replica.io.within(TURN_MAX, replica.changed.until(|| replica.leader() != Some(from))).await;
             fetched = Ok(None);
         }
-        if matches!(fetched, Ok(Some(_))) && replica.may_have_forked() && replica.status().has_data() {
+        if matches!(fetched, Ok(Some(_))) && (replica.may_have_forked() && replica.last().index > 0 || replica.has_diverged()) {
             fetched = set_aside(&replica).await.and(fetched);
         }
         match fetched {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
             Ok(Some((applied, members))) if replica.lacks(applied) => replica.end(Over::Replaced(Start { applied, members, ..start })),
+            // It forgets entries that it has acknowledged, so it must not help an older log to win.
+            Ok(Some((applied, members))) if replica.has_diverged() => {
+                replica.end(Over::Replaced(Start { applied, members, dropped: start.dropped.max(replica.last()), ..start }));
+            }
             Ok(Some((applied, _))) if replica.is_mended_by(applied.index) => {
                 replica.end(Over::Mended(start.data));
             }
@@ -315,8 +318,10 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
 
 /// A log that has forked may have the last copy of acknowledged writes. So only the operator removes its data.
 async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
-    let epoch = replica.setup.nodes.placement().map_or(0, |placement| placement.first_term / TERMS_OF_EPOCH);
-    let aside = replica.setup.plan.data.with_file_name(format!("{SET_BACK}{epoch}"));
+    let epoch = replica.setup.nodes.placement().map_or(0, |placement| placement.epoch);
+    let aside = replica.setup.plan.data.with_file_name(format!("{SET_BACK}{epoch}-{}", replica.start().data));
+    // A flush waits for the rest of an entry that was taken in part.
+    replica.engine().commit(replica.engine().last());
     replica.io.make_durable_dir(&aside).await?;
     folder::snapshot(replica, None, &aside).await?;
     let name = replica.setup.name();
@@ -340,7 +345,7 @@ async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Opti
             let entries = read_entries(io.within(PART_MAX, stream.receive()).await??).ok()?;
             stream.release();
             replica.take_backlog(from, term, entries).await;
-            if replica.commit() == commit || replica.engine().has_lost_base() {
+            if replica.commit() == commit || replica.is_stalled() {
                 *mismatch_at = Some(commit);
                 return None;
             }

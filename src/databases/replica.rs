@@ -211,6 +211,10 @@ impl Replica {
         group.followers().filter(|(_, index)| *index > 0).map(|(node, index)| (node, group.last().index.saturating_sub(index))).collect()
     }
 
+    pub(crate) fn last(&self) -> EntryId {
+        self.state.borrow().group.last()
+    }
+
     /// The commit index.
     pub(crate) fn commit(&self) -> u64 {
         self.state.borrow().group.commit()
@@ -238,7 +242,8 @@ impl Replica {
         Status {
             epoch: self.setup.nodes.placement().map_or(0, |placement| placement.epoch),
             term: group.term(),
-            last: (group.last().term, group.last().index),
+            // No group is founded on a log that cannot be applied.
+            last: if self.has_diverged() { (0, 0) } else { (group.last().term, group.last().index) },
             serves: false,
             has_leader: group.leader().is_some(),
             settled_epoch: if group.is_settled() { group.members().epoch } else { 0 },
@@ -413,7 +418,7 @@ impl Replica {
 
     /// Whether the log may differ from that of another replica in committed entries. The group is then founded anew.
     pub(crate) fn may_have_forked(&self) -> bool {
-        self.state.borrow().group.last().term < self.first_term()
+        self.last().term < self.first_term()
     }
 
     /// Whether a newcomer may have a copy now. That needs a lease: a deposed leader may not know that the newcomer has been a voter.

@@ -162,7 +162,7 @@ impl Cluster {
 
     /// The node is held for dead by gossip; where gossip knows nothing of it, it cannot be reached. A broken link alone says little: what
     /// this is asked for cannot be taken back.
-    pub(crate) fn is_gone(&self, node: u64) -> bool {
+    pub fn is_gone(&self, node: u64) -> bool {
         !self.ring.is_live(node).unwrap_or_else(|| self.links.is_reachable(node))
     }
 

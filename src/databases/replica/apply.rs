@@ -3,6 +3,7 @@
 use super::{Over, Replica};
 use crate::folder::Start;
 use crate::lost_base;
+use ringkv_base::codec::Malformed;
 use ringkv_base::limits::IDLE_TICK_MS;
 use ringkv_cluster::raft::codec::{Payload, read_batch};
 use ringkv_cluster::raft::members::Members;
@@ -43,6 +44,7 @@ pub(super) struct Applied {
     lacks_bases: Cell<bool>,
     /// Raised when that changes.
     stalled: Signal,
+    has_diverged: Cell<bool>,
     /// The size of all entries that this life has applied.
     bytes: Cell<u64>,
 }
@@ -50,8 +52,8 @@ pub(super) struct Applied {
 impl Applied {
     pub(crate) fn new(start: &Start) -> Applied {
         let first = Covered { id: start.applied, last: 0, members: Rc::new(start.members.clone()) };
-        let (flushed, rows, lacks_bases, stalled, bytes) = Default::default();
-        Applied { covered: RefCell::new([first].into()), flushed, rows, lacks_bases, stalled, bytes }
+        let (flushed, rows, lacks_bases, has_diverged, stalled, bytes) = Default::default();
+        Applied { covered: RefCell::new([first].into()), flushed, rows, lacks_bases, has_diverged, stalled, bytes }
     }
 
     /// The index of the last applied entry.
@@ -95,6 +97,11 @@ impl Replica {
                     self.changed.raise();
                     break;
                 }
+                Err(error) if self.applied.has_diverged.get() => {
+                    let (name, why) = (self.setup.name(), error.explain());
+                    self.setup.host.warn(&format!("this node's replica of {name} does not fit its log, so it fetches a copy: {why}"));
+                    break;
+                }
                 Err(error) => {
                     self.end(Over::Failed(error));
                     return false;
@@ -127,9 +134,20 @@ impl Replica {
         }
     }
 
+    /// Whether the records of a committed entry do not follow those before it. The log then has parts of two histories, because a node has
+    /// voted on a folder that was set back. The replica applies no more, does not lead, and replaces its data and its log by a copy.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.applied.has_diverged.get()
+    }
+
+    /// Whether no entry is applied until a copy comes.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.engine().has_lost_base() || self.has_diverged()
+    }
+
     /// Whether the next committed entry needs no disk read. An entry is applied within one turn, so that no reader sees a part of it.
     fn has_bases(&self) -> bool {
-        if self.engine().has_lost_base() {
+        if self.is_stalled() {
             return false;
         }
         if !self.applied.lacks_bases.get() && !self.missing_bases(0).is_empty() {
@@ -196,11 +214,14 @@ impl Replica {
     fn take_batch(&self, payload: &Payload) -> Result<Option<Seq>, EngineError> {
         let engine = self.engine();
         let mut taken = Ok(Some(0));
-        let has = engine.last();
+        let (has, applied) = (engine.last(), self.applied.newest().last);
         self.applied.bytes.update(|bytes| bytes + payload.len() as u64);
         let read = read_batch(payload, |seq, record| {
             if matches!(taken, Ok(Some(_))) {
-                taken = if seq > has {
+                taken = if seq <= applied || seq > engine.last() + 1 {
+                    self.applied.has_diverged.set(!self.is_serving.get());
+                    Err(EngineError::corrupt("a record of the journal", seq, Malformed("it does not follow the one before it")))
+                } else if seq > has {
                     self.applied.rows.take_record(record);
                     engine.take_record(seq, record).map(|is_taken| is_taken.then_some(seq))
                 } else {
@@ -299,7 +320,7 @@ impl Replica {
 
     /// Whether its tables lack something that only a copy brings back.
     pub(crate) fn needs_copy(&self) -> bool {
-        self.engine().has_lost_base() || self.engine().has_lost_ranges()
+        self.is_stalled() || self.engine().has_lost_ranges()
     }
 
     /// Whether `switch_tables` can go to a copy that has the entries up to this index.

@@ -255,7 +255,7 @@ impl Replica {
     async fn await_room_for(&self, bytes: usize) {
         let is_busy = || !self.state.borrow().group.has_applied_all() || self.log.pending_bytes() > self.recent_bytes_max();
         self.await_bases().await;
-        while (self.log_takes(bytes).is_err() || is_busy()) && !self.engine().has_lost_base() {
+        while (self.log_takes(bytes).is_err() || is_busy()) && !self.is_stalled() {
             self.io.sleep(if self.lacks_room() { ROOM_EVERY * 100 } else { ROOM_EVERY }).await;
             self.apply();
         }

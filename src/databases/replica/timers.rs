@@ -96,7 +96,7 @@ impl Replica {
             self.probe_if_due();
             if self.apply() {
                 self.io.yield_now().await;
-            } else if self.is_resigning() || !self.state.borrow().group.has_applied_all() && !self.engine().has_lost_base() {
+            } else if self.is_resigning() || !self.state.borrow().group.has_applied_all() && !self.is_stalled() {
                 self.io.sleep(QUICK_TICK).await;
             } else if !self.is_calm() {
                 // Candidates on a common tick would split the vote.
@@ -196,7 +196,7 @@ impl Replica {
 
     /// Why this leader cannot go on, whether or not another one could.
     fn reason_to_stop(&self, silence_max: Duration) -> Option<&'static str> {
-        if self.may_have_forked() {
+        if self.may_have_forked() || self.has_diverged() {
             Some("a node has voted on a data folder that was set back")
         } else if !self.members().agree(|node| self.has_heard(node, silence_max)) {
             Some("it hears no majority of their nodes")
@@ -335,10 +335,14 @@ impl Replica {
         if let Some(leader) = self.leader().filter(|leader| !self.has_heard(*leader, GRANTED)) {
             self.drive(|group, _| _ = group.on_silent(leader));
         }
+        if self.has_diverged() && self.copy_from.get().is_none() && self.leader().is_some() {
+            self.copy_from.set(self.leader());
+            self.changed.raise();
+        }
         let (Timers { campaign_at, led_term, .. }, term) = (&self.timers, self.state.borrow().group.term());
         let last = self.state.borrow().group.last();
         let disk = self.disk();
-        let is_log_fit = self.may_vote_for(last) && !self.may_have_forked();
+        let is_log_fit = self.may_vote_for(last) && last >= self.begun.dropped && !self.may_have_forked() && !self.has_diverged();
         if !self.is_free() || !is_log_fit || self.setup.host.clock_trouble().is_some() || disk >= Disk::Slow {
             led_term.set(None);
             return campaign_at.set(None);

@@ -72,7 +72,7 @@ pub(super) async fn keep_mending(cluster: Rc<Cluster>) {
     let (engine, io) = (&cluster.engine, &cluster.io);
     let (mut pause, mut gone, mut accepted) = (PAUSE_MIN, BTreeMap::new(), None);
     while !cluster.is_ending() {
-        let (changed, losses, lost) = (engine.damage_changed().wait(), engine.losses(), engine.lost_ranges());
+        let (changed, losses, mut lost) = (engine.damage_changed().wait(), engine.losses(), engine.lost_ranges());
         let Some(newest) = lost.iter().map(|lost| lost.newest).max() else {
             (pause, gone) = (PAUSE_MIN, BTreeMap::new());
             changed.await;
@@ -82,6 +82,9 @@ pub(super) async fn keep_mending(cluster: Rc<Cluster>) {
         io.sleep(Duration::from_millis(IN_FLIGHT_MS.saturating_sub(age_ms))).await;
         accepted = engine.take_acceptance().then_some(losses).or(accepted);
         let pass = Pass { cluster: &cluster, losses, is_accepted: accepted == Some(losses), given_up: given_up(&cluster, &mut gone) };
+        // The node reports only its first obstacle. One that holds a move up keeps the operator from ending the others.
+        let topology = cluster.topology();
+        lost.sort_by_cached_key(|range| !topology.moving().any(|vnode| vnode == vnode_of(range.tokens.first, cluster.node.vnodes)));
         let mut hitch = None;
         for range in lost {
             hitch = hitch.or(Box::pin(pass.mend(range)).await.err());

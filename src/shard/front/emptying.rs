@@ -70,7 +70,7 @@ async fn await_confirmations(cluster: &Rc<Cluster>, (namespace, created): (Names
         if !(0..topology.vnodes()).any(|vnode| topology.replicas(vnode, factor).has_majority(is_uninformed)) {
             return Ok(());
         }
-        if cluster.io.now() >= until {
+        if cluster.io.now() >= until || others.iter().all(|node| cluster.is_gone(*node)) {
             return Err(others);
         }
         cluster.io.sleep(INFORM_AGAIN).await;

@@ -115,10 +115,10 @@ fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_com
     assert!(cluster.refused(2, &[]).err.contains("not the newest"), "the refusal outlasts its witness");
 }
 
-/// Both sides elect a leader in the same term, unless the later side starts once more.
+/// Each side starts so many times, and writes so often after each start. Both elect their first leader in the same term.
 #[test]
 fn replicas_become_equal_again_after_a_folder_has_voted_without_a_witness() {
-    for (starts, later_writes) in [(1, 1), (1, 9), (2, 1)] {
+    for [(lost_starts, lost_writes), (starts, later_writes)] in [[(1, 5), (1, 9)], [(1, 5), (2, 1)], [(2, 5), (1, 5)]] {
         let mut cluster = Cluster::start();
         partitions::fill(cluster.node(0));
         let write =
@@ -126,9 +126,11 @@ fn replicas_become_equal_again_after_a_folder_has_voted_without_a_witness() {
         [2, 1, 0].into_iter().for_each(|at| cluster.kill(at));
         let (data, older) = (cluster.data(1), cluster.folder.path().join("older"));
         copy(&data, &older);
-        [0, 1].into_iter().for_each(|at| cluster.restart(at));
-        write(&cluster, 0, 5);
-        [1, 0].into_iter().for_each(|at| cluster.kill(at));
+        for _ in 0..lost_starts {
+            [0, 1].into_iter().for_each(|at| cluster.restart(at));
+            write(&cluster, 0, lost_writes);
+            [1, 0].into_iter().for_each(|at| cluster.kill(at));
+        }
         fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
         for _ in 0..starts {
             [2, 1].into_iter().for_each(|at| cluster.restart(at));
