@@ -391,6 +391,10 @@ impl<P: Clone> Group<P> {
     fn on_append(&mut self, from: NodeId, prev: EntryId, entry: Option<Entry<P>>, commit: u64, out: &mut Output<P>) -> Result<(), Ignored> {
         let base = self.log.base().index;
         let last = self.log.last_index();
+        let newest = entry.as_ref().map_or(prev, |entry| EntryId { term: entry.term, index: prev.index + 1 });
+        if newest.index <= self.commit && Some(newest.term) > self.log.term_at(self.commit) {
+            return Err(Ignored::ChangesCommitted);
+        }
         // Entries before the base are committed, so they match the leader's.
         if prev.index >= base && !self.log.has(prev) && !(self.planted.has(Planted::IgnoresPrevious) && prev.index <= last) {
             if prev.index <= self.commit {

@@ -242,6 +242,11 @@ impl Standing {
         self.record.is_refused.then_some(SetBack { served: self.record.served })
     }
 
+    /// Whether the node has voted with others, and a member has yet to check its folder.
+    pub fn votes_unchecked(&self) -> bool {
+        self.record.served == Served::WithPeers
+    }
+
     /// Whether a later start would know from this record that the node may have voted unchecked.
     fn shows_service(&self, stored: &Record) -> bool {
         self.is_checked_by_all || stored.served >= self.served
@@ -258,8 +263,12 @@ impl Standing {
 
     /// The record to write. If it has too many folders, those of former members go first.
     pub fn next_record(&mut self, members: &[u64]) -> Record {
-        self.checked_by.retain(|node| members.contains(node));
-        self.is_checked_by_all = !self.checked_by.is_empty() && self.checked_by.len() + 1 == members.len() && !self.record.is_refused;
+        if self.checked_by.len() > FOLDERS_MAX {
+            self.checked_by.retain(|node| members.contains(node));
+        }
+        let mut witnesses = members.iter().filter(|node| **node != self.node).peekable();
+        self.is_checked_by_all =
+            !self.record.is_refused && witnesses.peek().is_some() && witnesses.all(|node| self.checked_by.contains(node));
         self.record.served = if self.is_checked_by_all { Served::Never } else { self.record.served.max(self.served) };
         let others = &mut self.record.others;
         if others.len() > FOLDERS_MAX {

@@ -30,7 +30,7 @@ use ringkv_cluster::raft::Group;
 use ringkv_cluster::raft::codec::{Envelope, Payload, put_record_head};
 use ringkv_cluster::raft::interval::Interval;
 use ringkv_cluster::raft::members::Members;
-use ringkv_cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
+use ringkv_cluster::raft::message::{Body, Change, EntryId, Ignored, Message, NodeId};
 use ringkv_cluster::raft::seal::{Durable, Output, Promise, Sealed};
 use ringkv_engine::folder::recover::NodeStore;
 use ringkv_engine::wal::log::Journal;
@@ -465,8 +465,12 @@ impl Replica {
             Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => {
                 self.want_copy(group, from, message.term, out)
             }
-            // An error means that the sender is broken. The message is dropped.
-            _ => drop(group.on_message(from, message, out)),
+            // Any other error means that the sender is broken. The message is dropped.
+            _ => {
+                if group.on_message(from, message, out) == Err(Ignored::ChangesCommitted) {
+                    self.diverge("the leader lacks entries that it has committed");
+                }
+            }
         });
     }
 

@@ -41,6 +41,9 @@ pub use ringkv_wire::command::Compression;
 /// When a write is acknowledged.
 pub use ringkv_wire::command::Durability;
 
+/// Two histories of a cluster draw the same id in one of so many cases. The ids last for half a million such draws.
+const IDS_SKIPPED_MAX: u64 = 1 << 14;
+
 /// One namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
@@ -255,6 +258,15 @@ impl NamespaceTable {
         table.rows.retain(|other| other.id != row.id);
         table.rows.insert(table.rows.partition_point(|other| other.id < row.id), row);
         Ok(table)
+    }
+
+    /// The table that leaves up to `IDS_SKIPPED_MAX` ids out, by a random number.
+    pub fn skipping_ids(&self, random: u64) -> NamespaceTable {
+        let mut table = self.converted();
+        let last_id = self.last_id().max(LATER_NAMESPACE_FIRST).saturating_add(1 + (random % IDS_SKIPPED_MAX) as NamespaceId);
+        table.removed.retain(|id, is_strict| *is_strict || *id < LATER_NAMESPACE_FIRST);
+        table.removed.insert(last_id.min(NamespaceId::MAX - 1), false);
+        if table.last_id() > self.last_id() && !self.is_paused() { table } else { self.clone() }
     }
 
     fn next_id(&self) -> Result<NamespaceId, NamespaceError> {

@@ -22,6 +22,9 @@ const LINES_MAX: usize = 60;
 
 pub type Meters = BTreeMap<UserId, Arc<Meter>>;
 
+/// Why a node that began on an empty folder lets nobody in. That passes, so its clients must not take it for a wrong password.
+pub const NO_USERS_YET: &str = "this node has not got the cluster's users yet; try again, or at another node";
+
 /// What the lock guards.
 #[derive(Debug, Default)]
 pub struct Known {

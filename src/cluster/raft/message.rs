@@ -134,7 +134,7 @@ pub enum Ignored {
     ImpossibleIndex,
     /// Two nodes claim to lead in one term.
     TwoLeaders,
-    /// It would change an entry that is committed.
+    /// It would change an entry that is committed. So a voter has forgotten that entry.
     ChangesCommitted,
 }
 

@@ -97,11 +97,7 @@ impl Replica {
                     self.changed.raise();
                     break;
                 }
-                Err(error) if self.applied.has_diverged.get() => {
-                    let (name, why) = (self.setup.name(), error.explain());
-                    self.setup.host.warn(&format!("this node's replica of {name} does not fit its log, so it fetches a copy: {why}"));
-                    break;
-                }
+                Err(_) if self.has_diverged() => break,
                 Err(error) => {
                     self.end(Over::Failed(error));
                     return false;
@@ -134,8 +130,14 @@ impl Replica {
         }
     }
 
-    /// Whether the records of a committed entry do not follow those before it. The log then has parts of two histories, because a node has
-    /// voted on a folder that was set back. The replica applies no more, does not lead, and replaces its data and its log by a copy.
+    /// A follower has met two histories, because a node has voted on a folder that was set back. It applies no more, does not lead, and
+    /// replaces its data and its log by a copy.
+    pub(super) fn diverge(&self, why: &str) {
+        if !self.is_serving.get() && !self.applied.has_diverged.replace(true) {
+            self.setup.host.warn(&format!("this node's replica of {} fetches a copy, because {why}", self.setup.name()));
+        }
+    }
+
     pub(crate) fn has_diverged(&self) -> bool {
         self.applied.has_diverged.get()
     }
@@ -219,7 +221,7 @@ impl Replica {
         let read = read_batch(payload, |seq, record| {
             if matches!(taken, Ok(Some(_))) {
                 taken = if seq <= applied || seq > engine.last() + 1 {
-                    self.applied.has_diverged.set(!self.is_serving.get());
+                    self.diverge("the records of its log do not follow each other");
                     Err(EngineError::corrupt("a record of the journal", seq, Malformed("it does not follow the one before it")))
                 } else if seq > has {
                     self.applied.rows.take_record(record);

@@ -67,7 +67,7 @@ impl Cluster {
     /// A sentence for the operator.
     pub async fn decide_namespaces(self: &Rc<Cluster>, deciders: &[u64], change: TableChange<'_>, deadline: Mono) -> Result<(), String> {
         while self.io.now() < deadline && !self.is_closing() {
-            let table = change(&self.namespaces()).map_err(NamespaceError::sentence)?;
+            let table = next_table(self, deciders, change).map_err(NamespaceError::sentence)?;
             self.engine.observe(self.namespaces_version.get());
             let version = self.engine.stamp(self.io.wall_ms());
             let among = (self.namespaces_epoch(), decide::acceptors(&self.topology()));
@@ -99,6 +99,16 @@ impl Cluster {
             }
         }
         Err("other changes of the namespaces kept coming first; try again".to_owned())
+    }
+}
+
+/// A node that was set back may decide with a node that has missed a change, while the witnesses are down. An id that they give twice would
+/// show the keys of one namespace in another. So a new id is random until all members have been heard.
+fn next_table(cluster: &Cluster, deciders: &[u64], change: TableChange<'_>) -> Result<NamespaceTable, NamespaceError> {
+    let (before, is_all) = (cluster.namespaces(), deciders.len() == decide::acceptors(&cluster.topology()).len());
+    match change(&before)? {
+        after if after.last_id() == before.last_id() || is_all || !cluster.standing.lock().votes_unchecked() => Ok(after),
+        _ => change(&before.skipping_ids(cluster.io.random_u64())),
     }
 }
 

@@ -13,6 +13,7 @@ use ringkv_command::memcached::Translator;
 use ringkv_io::net::tls::{NodeTls, PLAIN_REFUSED};
 use ringkv_io::net::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
+use ringkv_keyspace::execution::run::CLUSTER_DOWN;
 use ringkv_keyspace::figures::Count;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::{Counted, LOGIN_TIME};
@@ -20,6 +21,7 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::{Letter, Mail};
 use ringkv_runtime::refusals::Reason;
 use ringkv_runtime::tls_acceptor::Dealt;
+use ringkv_runtime::users::NO_USERS_YET;
 use ringkv_wire::resp::RequestReader;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -85,9 +87,10 @@ pub(crate) async fn enter_dealt(redis: Rc<Redis>, Dealt { parcel, from, port }: 
 /// A new connection to a node with TLS.
 async fn enter(redis: Rc<Redis>, counted: Counted, socket: Socket, (address, port): (SocketAddr, Port)) {
     let Some(entered) = redis.common.tls_acceptor.enter(&redis.common, &socket, address).await else { return };
-    if entered.is_refused {
+    let lacks_users = || redis.common.users.table().is_closed().then(|| format!("{CLUSTER_DOWN}{NO_USERS_YET}"));
+    if let Some(why) = entered.is_refused.then(|| format!("DENIED {PLAIN_REFUSED}")).or_else(lacks_users) {
         redis.figures.add(Count::Rejected, 1);
-        redis.common.io.within(Duration::from_secs(1), redis.common.io.send(&socket, port.error(&format!("DENIED {PLAIN_REFUSED}")))).await;
+        redis.common.io.within(Duration::from_secs(1), redis.common.io.send(&socket, port.error(&why))).await;
         return super::listen_on(&redis.common.io, &socket).await;
     }
     drop(counted);

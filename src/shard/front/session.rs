@@ -26,6 +26,7 @@ use ringkv_runtime::mailbox::{Greeting, Mail, PeerConnection};
 use ringkv_runtime::pressure::{Cut, verdicts};
 use ringkv_runtime::refusals::Reason;
 use ringkv_runtime::tls_acceptor::{Dealt, Entered};
+use ringkv_runtime::users::NO_USERS_YET;
 use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
 use ringkv_wire::frame::{FrameError, FrameReader, Frames, HEADER_BYTES};
 use ringkv_wire::native::{Form, decode_request, encode_reply, put_goodbye};
@@ -229,6 +230,9 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, why_no_nod
 fn check_hello(shard: &Shard, hello: &Hello<'_>, from: SocketAddr) -> Result<UserId, (ErrorCode, &'static str)> {
     if hello.version_min > PROTOCOL_VERSION || hello.version_max < PROTOCOL_VERSION_MIN {
         return Err((ErrorCode::UnsupportedVersion, "no protocol version in common"));
+    }
+    if shard.common.users.table().is_closed() {
+        return Err((ErrorCode::Overloaded, NO_USERS_YET));
     }
     let user = shard.common.users.log_in_native(shard.common.node.secret.as_deref(), hello.credential, from, shard.common.io.wall_ms());
     let user = user.ok_or((ErrorCode::Unauthorized, "the credential is wrong"))?;

@@ -2,8 +2,10 @@
 
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
+use crate::cluster::losses::create_named;
 use crate::cluster::{COMPARED, Run, address};
 use crate::faults::folders::{ALARM, HEALED, SET_BACK};
+use ringkv_base::limits::RF_DEFAULT;
 use ringkv_client::{Answer, ClientError};
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::time::Duration;
@@ -143,6 +145,25 @@ fn a_folder_that_meets_no_witness_votes_and_raises_the_alarm_when_one_returns() 
     start(&mut run, &[WITNESS]);
     assert_eq!(has_key(&mut run, ABSENT), Some(true));
     assert!(assert_healed(run));
+}
+
+#[test]
+fn two_histories_give_their_namespaces_different_ids() {
+    let mut run = Run::without_faults(1, None, 3, 2);
+    start(&mut run, &[OLD, WITNESS, ABSENT]);
+    run.kill(ABSENT);
+    let machine = run.nodes[OLD].machine;
+    let snapshot = run.world.copy_disk(machine);
+    let create = |run: &mut Run, name| {
+        let made = run.converse("making a namespace", async move |io| create_named(&io, address(machine), name, RF_DEFAULT).await);
+        made.unwrap().namespace
+    };
+    let lost = create(&mut run, "lost");
+    [OLD, WITNESS].into_iter().for_each(|node| run.fall(node, true));
+    run.nodes.iter_mut().for_each(|node| node.back_at = None);
+    run.world.set_disk(machine, snapshot);
+    start(&mut run, &[OLD, ABSENT]);
+    assert_ne!(create(&mut run, "later"), lost);
 }
 
 #[test]
