@@ -217,6 +217,8 @@ pub(super) struct Node {
     pub disks_lost: u32,
     /// Its folder was set back to an older copy, and it has not healed yet.
     pub is_set_back: bool,
+    /// What a member tells it, once the operator has named one with `--join`.
+    pub told: Option<Topology>,
     /// Files on its disk were harmed, and may not be mended yet. It is scrubbed then.
     pub rotten_until: Option<Mono>,
     pub harms: Harms,
@@ -243,6 +245,7 @@ impl Node {
             life: None,
             disks_lost: 0,
             is_set_back: false,
+            told: None,
             rotten_until: None,
             harms: Harms::default(),
             back_at: None,
@@ -635,7 +638,7 @@ impl Run {
         let said = self.said.clone();
         let cluster = ClusterPlan {
             node: id,
-            founding: self.founding.clone(),
+            founding: self.nodes[node].told.clone().unwrap_or_else(|| self.founding.clone()),
             alone: None,
             asks_in: false,
             key: key(),

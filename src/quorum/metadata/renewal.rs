@@ -31,7 +31,7 @@ async fn renew(cluster: &Rc<Cluster>, node: u64, has_voted: bool) -> Renewal {
     let proposal = Proposal { cluster: topology.cluster(), vnodes: topology.vnodes(), epoch: topology.epoch(), change: change.clone() };
     match topology.apply(&proposal) {
         _ if cluster.ring.has_singles() => return Renewal::Never("namespaces of 1 replica have no other copy".to_owned()),
-        Err(refused @ Refused::UnknownNode { .. }) => return Renewal::Never(refused.to_string()),
+        Err(Refused::UnknownNode { .. }) => return Renewal::Never("it is no member, so it only needs an empty folder to join".to_owned()),
         Err(refused) if topology.moving().len() == 0 => return Renewal::Never(refused.to_string()),
         _ => {}
     }

@@ -87,10 +87,9 @@ pub(crate) async fn enter_dealt(redis: Rc<Redis>, Dealt { parcel, from, port }: 
 /// A new connection to a node with TLS.
 async fn enter(redis: Rc<Redis>, counted: Counted, socket: Socket, (address, port): (SocketAddr, Port)) {
     let Some(entered) = redis.common.tls_acceptor.enter(&redis.common, &socket, address).await else { return };
-    let lacks_users = || redis.common.users.table().is_closed().then(|| format!("{CLUSTER_DOWN}{NO_USERS_YET}"));
-    if let Some(why) = entered.is_refused.then(|| format!("DENIED {PLAIN_REFUSED}")).or_else(lacks_users) {
+    if entered.is_refused {
         redis.figures.add(Count::Rejected, 1);
-        redis.common.io.within(Duration::from_secs(1), redis.common.io.send(&socket, port.error(&why))).await;
+        redis.common.io.within(Duration::from_secs(1), redis.common.io.send(&socket, port.error(&format!("DENIED {PLAIN_REFUSED}")))).await;
         return super::listen_on(&redis.common.io, &socket).await;
     }
     drop(counted);
@@ -101,7 +100,11 @@ async fn enter(redis: Rc<Redis>, counted: Counted, socket: Socket, (address, por
 async fn deny(redis: Rc<Redis>, socket: Socket, port: Port, reason: Reason) {
     redis.figures.add(Count::Rejected, 1);
     redis.common.stats.refusals.add(reason);
-    let why = if reason == Reason::NoPassword { NO_PASSWORD } else { TOO_MANY_CLIENTS };
+    let why = match reason {
+        Reason::NoPassword => NO_PASSWORD,
+        Reason::Credentials => &format!("{CLUSTER_DOWN}{NO_USERS_YET}"),
+        _ => TOO_MANY_CLIENTS,
+    };
     let _ =
         within(&redis.common.io, redis.common.io.now().plus(Duration::from_secs(1)), redis.common.io.send(&socket, port.error(why))).await;
     redis.common.io.close(&socket);
@@ -109,6 +112,9 @@ async fn deny(redis: Rc<Redis>, socket: Socket, port: Port, reason: Reason) {
 
 /// A new connection, and the bytes that came over it already.
 fn begin(redis: &Rc<Redis>, socket: Socket, (address, port): (SocketAddr, Port), said: Vec<u8>) {
+    if redis.common.users.table().is_closed() {
+        return drop(redis.common.io.spawn(Class::Foreground, deny(redis.clone(), socket, port, Reason::Credentials)));
+    }
     let mut about = about_new(redis, address, port);
     let rest = about.commands_of(&said);
     begin_as(redis, socket, about, rest);

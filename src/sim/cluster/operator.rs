@@ -166,7 +166,7 @@ impl Operator {
         self.made.set(self.made.get().max(epoch.unwrap_or(0)));
     }
 
-    fn is_member(&self, node: u64) -> bool {
+    pub(crate) fn is_member(&self, node: u64) -> bool {
         self.known.borrow().index_of(node).is_some()
     }
 }
@@ -607,6 +607,7 @@ impl Run {
             if self.world.now() >= heard {
                 self.give_up_castaways(&known);
             }
+            self.give_up_dead_newcomer();
             if self.operator.is_idle() {
                 match self.dead_member() {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
@@ -645,6 +646,15 @@ impl Run {
                 ));
             }
             self.world.run_for(Duration::from_millis(50));
+        }
+    }
+
+    /// A node that has ended for good before it was let in is not asked for again.
+    fn give_up_dead_newcomer(&self) {
+        let is_unknown = |node: usize| self.operator.waits_for.borrow().contains(&format!("node {} is not known to gossip", node + 1));
+        if (0..self.nodes.len()).any(|node| self.nodes[node].is_dead && is_unknown(node)) {
+            self.operator.waits_for.take();
+            self.operator.withdraw();
         }
     }
 

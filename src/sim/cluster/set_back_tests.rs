@@ -7,6 +7,7 @@ use crate::cluster::{COMPARED, Run, address};
 use crate::faults::folders::{ALARM, HEALED, SET_BACK};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_client::{Answer, ClientError};
+use ringkv_runtime::users::NO_USERS_YET;
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::time::Duration;
 
@@ -145,6 +146,18 @@ fn a_folder_that_meets_no_witness_votes_and_raises_the_alarm_when_one_returns() 
     start(&mut run, &[WITNESS]);
     assert_eq!(has_key(&mut run, ABSENT), Some(true));
     assert!(assert_healed(run));
+}
+
+#[test]
+fn an_emptied_node_that_reaches_nobody_does_not_ask_for_a_password() {
+    let mut run = after_an_outage();
+    start(&mut run, &[WITNESS, ABSENT]);
+    start(&mut run, &[OLD]);
+    set_cut(&run, &[WITNESS, ABSENT], true);
+    start(&mut run, &[OLD]);
+    let old = address(run.nodes[OLD].machine);
+    let why = run.converse("logging in", async move |io| Quiet::open(io, old).await.map(drop)).unwrap_err();
+    assert!(why.contains(NO_USERS_YET), "{why}");
 }
 
 #[test]

@@ -174,6 +174,9 @@ impl Run {
         self.note(format!("node {} ends: {why}", node + 1));
         self.happened(SET_BACK);
         self.folders.healing = Some(node);
+        let known = self.operator.known();
+        let others_run = known.nodes().iter().map(|it| it.spec.id as usize - 1).all(|other| other == node || self.listens(other));
+        self.nodes[node].told = (others_run && why.to_string().contains("name one with --join")).then_some(known);
         let pause = if matches!(why, StartFailure::Heals(_)) { Duration::ZERO } else { RESTART_AFTER };
         self.nodes[node].back_at = Some(self.world.now().plus(pause));
         self.folders.own_quorum.take_if(|_| !self.folders.has_served);

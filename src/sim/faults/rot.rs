@@ -220,8 +220,9 @@ impl Run {
         self.setup.planted != Some(Planted::DamageStopsCore)
     }
 
-    /// A node that is not dead, and not known to be sound.
+    /// A member that is not dead, and not known to be sound. A node that has left has nobody to mend from, and nobody reads its data.
     pub(crate) fn rotten_node(&self) -> Option<usize> {
-        self.nodes.iter().position(|node| self.has_scrubs() && node.rotten_until.is_some() && !node.is_dead)
+        let is_rotten = |node: &usize| self.has_scrubs() && self.nodes[*node].rotten_until.is_some() && !self.nodes[*node].is_dead;
+        (0..self.nodes.len()).filter(is_rotten).find(|node| self.operator.is_member(*node as u64 + 1))
     }
 }
