@@ -43,6 +43,7 @@ const SMALL_BYTES: u64 = 1 << 20;
 /// A replica that has waited this long for its turn asks again.
 const TURN_MAX: Duration = Duration::from_secs(20);
 const TURN_EVERY: Duration = Duration::from_millis(20);
+const DAMAGE_PAUSE: Duration = Duration::from_secs(5);
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 /// A frame of a copy.
@@ -288,9 +289,9 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             Either::One(Some((stream, _turn))) => fetch(&replica, from, stream, &data).await,
             _ => Ok(None),
         };
-        if matches!(fetched, Ok(Some(_))) && replica.engine().has_lost_ranges() && !crate::damage::is_sound(&replica, from, &data).await {
-            // The leader scrubs, and hands over when it finds the damage.
-            replica.io.within(TURN_MAX, replica.changed.until(|| replica.leader() != Some(from))).await;
+        if matches!(fetched, Ok(Some(_))) && !crate::damage::is_sound(&replica, from, &data).await {
+            // The leader scrubs. It then rewrites the table, and hands over if it has lost keys.
+            replica.io.within(DAMAGE_PAUSE, replica.changed.until(|| replica.leader() != Some(from))).await;
             fetched = Ok(None);
         }
         if matches!(fetched, Ok(Some(_))) && (replica.may_have_forked() && replica.last().index > 0 || replica.has_diverged()) {

@@ -7,6 +7,7 @@ use crate::copy::Part;
 use crate::founding;
 use crate::replica::{Over, Replica};
 use ringkv_cluster::raft::message::NodeId;
+use ringkv_engine::folder::recover::TABLES;
 use ringkv_engine::offline::verify_folder::verify_folder;
 use ringkv_wire::relay::Purpose;
 use std::path::Path;
@@ -52,11 +53,12 @@ pub(crate) async fn await_end(replica: &Replica) {
     replica.end(Over::Resigned);
 }
 
-/// Whether a copy may replace tables that have damage. They may be the last to have what a damaged copy lacks.
+/// Whether a copy may replace the replica's tables. A bad block that nobody has found would spread with each copy, until no replica is
+/// sound. A loss that the leader knows may come along, unless this replica has one too: its tables may be the last to have those keys.
 pub(crate) async fn is_sound(replica: &Replica, from: NodeId, copy: &Path) -> bool {
     let Ok(report) = verify_folder(&replica.io, copy).await else { return false };
-    let Some(damage) = report.damage.first() else { return true };
-    replica.setup.host.warn(&format!("the copy of {} from node {from} is damaged too: {damage}", replica.setup.name()));
+    let Some(damage) = report.damage.iter().find(|damage| damage.file != TABLES || replica.engine().has_lost_ranges()) else { return true };
+    replica.setup.host.warn(&format!("the copy of {} from node {from} is damaged: {damage}", replica.setup.name()));
     if let Ok(mut stream) = replica.setup.nodes.open(from, &Purpose::Copy).await
         && Part::Damaged.send(replica, &stream).await.is_ok()
     {

@@ -6,7 +6,8 @@ use crate::common::dialogue::{answer, answers, tool_words};
 use crate::common::{PATIENCE, becomes, eventually};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 #[test]
@@ -113,6 +114,33 @@ fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_com
     assert!(ended.code == exit::FAILED && says, "it cannot heal while a node is down: {ended:?}");
     cluster.kill(0);
     assert!(cluster.refused(2, &[]).err.contains("not the newest"), "the refusal outlasts its witness");
+}
+
+/// Both others have a bad block, since either may lead. It lies in the header, so it costs no key.
+#[test]
+fn a_replica_takes_no_copy_with_a_bad_block() {
+    let mut cluster = Cluster::start();
+    databases::fill(cluster.node(0));
+    cluster.kill(2);
+    let (data, older) = (cluster.data(2), cluster.folder.path().join("older"));
+    copy(&data, &older);
+    cluster.restart(2);
+    cluster.is_whole_again();
+    cluster.kill(2);
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
+    for at in 0..2 {
+        // A snapshot writes the tables.
+        cluster.snapshot(at, "flushed");
+        let list = |folder: &Path| fs::read_dir(folder).into_iter().flatten().map(|entry| entry.expect("an entry").path());
+        for table in list(&cluster.data(at).join("databases")).flat_map(|folder| list(&folder.join("tables"))) {
+            File::options().write(true).open(table).and_then(|file| file.write_all_at(&[0xA5; 8], 16)).expect("a table can be written");
+        }
+    }
+    cluster.restart(2);
+    let mut asked = cluster.client(2, Level::One);
+    assert!(becomes(PATIENCE, || is_settled(&mut asked, NODES)), "{}", cluster.said());
+    assert!(cluster.node(2).said().contains("is damaged: "), "{}", cluster.said());
+    databases::is_filled(cluster.node(2));
 }
 
 /// Each side starts so many times, and writes so often after each start. Both elect their first leader in the same term.
