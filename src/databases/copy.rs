@@ -8,6 +8,7 @@
 //!
 //! A replica that has lost a base or has `damage` asks for a copy, too. It takes only the tables, and keeps its log.
 
+use super::damage::{self, Checked};
 use super::folder::{self, START, Start};
 use super::replica::backlog::read_entries;
 use super::replica::{Over, Replica};
@@ -289,13 +290,16 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             Either::One(Some((stream, _turn))) => fetch(&replica, from, stream, &data).await,
             _ => Ok(None),
         };
-        if matches!(fetched, Ok(Some(_))) && !crate::damage::is_sound(&replica, from, &data).await {
-            // The leader scrubs. It then rewrites the table, and hands over if it has lost keys.
-            replica.io.within(DAMAGE_PAUSE, replica.changed.until(|| replica.leader() != Some(from))).await;
-            fetched = Ok(None);
-        }
-        if matches!(fetched, Ok(Some(_))) && (replica.may_have_forked() && replica.last().index > 0 || replica.has_diverged()) {
-            fetched = set_aside(&replica).await.and(fetched);
+        if matches!(fetched, Ok(Some(_))) {
+            let checked = damage::check(&replica, from, &data).await;
+            let may_have_more = checked == Checked::LacksKeys || replica.may_have_forked() || replica.has_diverged();
+            if checked == Checked::Refused {
+                // The leader scrubs. It then rewrites the table, and hands over if it has lost keys.
+                replica.io.within(DAMAGE_PAUSE, replica.changed.until(|| replica.leader() != Some(from))).await;
+                fetched = Ok(None);
+            } else if may_have_more && replica.last().index > 0 {
+                fetched = set_aside(&replica).await.and(fetched);
+            }
         }
         match fetched {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
@@ -317,7 +321,7 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
     }
 }
 
-/// A log that has forked may have the last copy of acknowledged writes. So only the operator removes its data.
+/// The replica may have the last copy of acknowledged writes. So only the operator removes its data.
 async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
     let epoch = replica.setup.nodes.placement().map_or(0, |placement| placement.epoch);
     let aside = replica.setup.plan.data.with_file_name(format!("{SET_BACK}{epoch}-{}", replica.start().data));
@@ -326,7 +330,7 @@ async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
     replica.io.make_durable_dir(&aside).await?;
     folder::snapshot(replica, None, &aside).await?;
     let name = replica.setup.name();
-    replica.setup.host.warn(&format!("this node's copy of {name} may differ from the leader's, and is kept in {}", aside.display()));
+    replica.setup.host.warn(&format!("this node's copy of {name} may have keys that the leader lacks, and is kept in {}", aside.display()));
     Ok(())
 }
 

@@ -53,16 +53,28 @@ pub(crate) async fn await_end(replica: &Replica) {
     replica.end(Over::Resigned);
 }
 
-/// Whether a copy may replace the replica's tables. A bad block that nobody has found would spread with each copy, until no replica is
-/// sound. A loss that the leader knows may come along, unless this replica has one too: its tables may be the last to have those keys.
-pub(crate) async fn is_sound(replica: &Replica, from: NodeId, copy: &Path) -> bool {
-    let Ok(report) = verify_folder(&replica.io, copy).await else { return false };
-    let Some(damage) = report.damage.iter().find(|damage| damage.file != TABLES || replica.engine().has_lost_ranges()) else { return true };
+/// What the check of a copy has found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checked {
+    Sound,
+    /// The leader knows that it has lost keys. This replica's older tables may be the last to have them.
+    LacksKeys,
+    /// It must not replace the replica's tables.
+    Refused,
+}
+
+/// A bad block that nobody has found would spread with each copy, until no replica is sound. A known loss may come along, because the
+/// group may need this replica for a majority. It does not mend a replica that has a loss of its own.
+pub(crate) async fn check(replica: &Replica, from: NodeId, copy: &Path) -> Checked {
+    let Ok(report) = verify_folder(&replica.io, copy).await else { return Checked::Refused };
+    let Some(damage) = report.damage.iter().find(|damage| damage.file != TABLES || replica.engine().has_lost_ranges()) else {
+        return if report.damage.is_empty() { Checked::Sound } else { Checked::LacksKeys };
+    };
     replica.setup.host.warn(&format!("the copy of {} from node {from} is damaged: {damage}", replica.setup.name()));
     if let Ok(mut stream) = replica.setup.nodes.open(from, &Purpose::Copy).await
         && Part::Damaged.send(replica, &stream).await.is_ok()
     {
         replica.io.within(AGAIN, stream.receive()).await;
     }
-    false
+    Checked::Refused
 }
