@@ -24,7 +24,8 @@ fn assert_refused(part: &str, harm: impl FnOnce(&World, MachineId, &Path) -> std
             NodeStore::open(&io, Path::new("/data"), NodeConfig { cores: 1, vnodes: 16, identity: None, core_of: |_, _| 0 }).await?;
         Engine::open(&io, &store, config()).await.map(drop)
     });
-    assert!(matches!(&opened, Some(Err(EngineError::Corrupt { file, .. })) if *file == path), "{part}: {opened:?}");
+    let names_part = |file: &str, what: &str| file == path || what.starts_with(&format!("names {path},"));
+    assert!(matches!(&opened, Some(Err(EngineError::Corrupt { file, what, .. })) if names_part(file, what)), "{part}: {opened:?}");
     assert!(world.tree(machine).keys().any(|name| name.ends_with(".table")), "{part}: the table is removed");
 }
 
