@@ -210,6 +210,10 @@ impl Engine {
         tables.stats().note_written(Cause::Mend, new.iter().map(|new| new.record.bytes).sum());
         let edits = replacing(record, &new).into_iter().chain(lost.iter().copied().map(Edit::Lost)).collect();
         tables.adopt(edits, new, tables.expiry().counted_ms_of([record.id].iter())).await?;
+        if !lost.is_empty() {
+            // A cached head would outlive the chunks that it names.
+            core.cells.clear();
+        }
         core.damage.losses.update(|losses| losses + u64::from(!lost.is_empty()));
         report(tables, table.table.damage.get().map_or("", String::as_str), &lost);
         Ok(())

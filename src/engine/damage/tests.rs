@@ -181,6 +181,22 @@ fn a_start_that_meets_a_bad_filter_or_header_and_a_bad_block_loses_only_that_blo
 }
 
 #[test]
+fn a_cached_head_does_not_outlive_the_chunks_that_were_lost() {
+    Machine::new(1).live(async |engine, care, machine| {
+        engine.resize_caches(1 << 20).await;
+        let mut batch = Batch::new(true);
+        batch.put_value(key(b"large"), &[7; 70_000], engine.next_version(), 0);
+        engine.write(&batch).unwrap();
+        engine.flush().await.unwrap();
+        assert!(engine.read_value(key(b"large"), 0).await.unwrap().is_some() && engine.stats().cells.entries == 1);
+        machine.flip(engine, 0, |table| table.offset_of(b"").unwrap());
+        scrub(engine, care).await;
+        engine.give_up_losses(|_, _| true).await.unwrap();
+        assert!(engine.read_value(key(b"large"), 0).await.unwrap().is_none());
+    });
+}
+
+#[test]
 fn a_loss_ends_only_for_one_who_has_seen_it_and_goes_with_its_namespace() {
     Machine::new(1).live(async |engine, care, machine| {
         fill(engine, &mut Prng::new(1), 1, &mut Model::new()).await;
