@@ -121,6 +121,8 @@ const FORGET_PAUSE: Duration = Duration::from_millis(20);
 pub(super) const STUCK: Duration = Duration::from_secs(60);
 /// Faults may come faster than groups elect leaders. So they pause when nothing was answered for this long, until something is.
 const RESPITE_AFTER: Duration = Duration::from_secs(2);
+/// The same without groups. Both nodes of a cluster of two may be killed faster than they agree on a new address.
+const LATE_RESPITE_AFTER: Duration = Duration::from_secs(30);
 
 /// Gossip lost one.
 pub(super) const LOST_DATAGRAM: &str = "datagram lost";
@@ -580,7 +582,7 @@ impl Run {
         while (self.shared.answered.get() < self.setup.commands || self.awaits_copy()) && !self.has_failed() {
             let step = Duration::from_millis(self.prng.between(2, 40));
             self.world.run_for(step);
-            self.turn(self.databases.is_some() && self.world.now().since(quiet_since) > RESPITE_AFTER);
+            self.turn(self.world.now().since(quiet_since) > if self.databases.is_some() { RESPITE_AFTER } else { LATE_RESPITE_AFTER });
             if self.has_met_the_limit() {
                 return self.check_alarm();
             }
