@@ -3,7 +3,8 @@
 use super::LostRange;
 use ringkv_base::limits::SCRUB_BYTES_A_SECOND;
 use ringkv_base::time::Mono;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -47,6 +48,8 @@ pub(super) struct Row {
 #[derive(Debug, Default)]
 pub(super) struct Book {
     rows: BTreeMap<u64, Row>,
+    /// Set once a scrub is ordered: the folders whose engines have finished it and have ended since. There is at most one for each group.
+    scrubbed: Option<BTreeSet<PathBuf>>,
     news: Vec<String>,
     pub damaged_tables: u64,
     scrubbed_bytes: u64,
@@ -63,9 +66,11 @@ impl Care {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Each engine reads all its tables, from the start.
+    /// Each engine reads all its tables, from the start. So does one that opens later, or that begins anew before it is done.
     pub fn order_scrub(&self) {
-        self.book().rows.values_mut().for_each(|row| row.is_scrub_ordered = true);
+        let mut book = self.book();
+        book.scrubbed = Some(BTreeSet::new());
+        book.rows.values_mut().for_each(|row| row.is_scrub_ordered = true);
     }
 
     /// The ranges that no replica has are served again, with what is left of them. Later damage is not covered.
@@ -127,14 +132,17 @@ impl Care {
 pub(super) struct Seat {
     pub care: Arc<Care>,
     id: u64,
+    /// It is the same for all lives of a replica.
+    folder: PathBuf,
 }
 
 impl Seat {
-    pub(super) fn new(care: &Arc<Care>) -> Seat {
-        let rows = &mut care.book().rows;
-        let id = rows.last_key_value().map_or(0, |(id, _)| id + 1);
-        rows.insert(id, Row::default());
-        Seat { care: care.clone(), id }
+    pub(super) fn new(care: &Arc<Care>, folder: &Path) -> Seat {
+        let mut book = care.book();
+        let id = book.rows.last_key_value().map_or(0, |(id, _)| id + 1);
+        let is_scrub_ordered = book.scrubbed.as_ref().is_some_and(|scrubbed| !scrubbed.contains(folder));
+        book.rows.insert(id, Row { is_scrub_ordered, ..Row::default() });
+        Seat { care: care.clone(), id, folder: folder.to_owned() }
     }
 
     pub(super) fn with<R>(&self, change: impl FnOnce(&mut Row) -> R) -> R {
@@ -144,7 +152,11 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.care.book().rows.remove(&self.id);
+        let mut book = self.care.book();
+        let is_done = book.rows.remove(&self.id).is_some_and(|row| !row.is_scrub_ordered && row.scrub.0 == 0);
+        if let Some(scrubbed) = book.scrubbed.as_mut().filter(|_| is_done) {
+            scrubbed.insert(std::mem::take(&mut self.folder));
+        }
     }
 }
 
@@ -153,9 +165,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_ordered_scrub_holds_for_a_replica_until_one_of_its_lives_has_finished_it() {
+        let care = Arc::new(Care::default());
+        let live = |left: u64| {
+            Seat::new(&care, Path::new("databases")).with(|row| {
+                row.scrub = (left, 10);
+                std::mem::take(&mut row.is_scrub_ordered)
+            })
+        };
+        assert!(!live(0));
+        for _ in 0..2 {
+            care.order_scrub();
+            assert_eq!([live(5), live(0), live(0)], [true, true, false]);
+        }
+    }
+
+    #[test]
     fn the_default_rate_yields_to_gets_and_still_reads_a_large_node_in_time() {
         let seconds = |table_bytes, rate: Option<u64>, has_gets| {
-            let seat = Seat::new(&Arc::default());
+            let seat = Seat::new(&Arc::default(), Path::new("data"));
             seat.with(|row| row.table_bytes = table_bytes);
             rate.iter().for_each(|rate| seat.care.set_scrub_rate(*rate));
             seat.care.pay(Mono(0), table_bytes, has_gets).since(Mono(0)).as_secs()

@@ -37,8 +37,8 @@ pub(crate) struct Damage {
 }
 
 impl Damage {
-    pub(crate) fn new(care: Option<&std::sync::Arc<Care>>) -> Damage {
+    pub(crate) fn new(care: Option<&std::sync::Arc<Care>>, folder: &std::path::Path) -> Damage {
         let (losses, failures, is_scrub_wanted, notes) = Default::default();
-        Damage { seat: care.map(care::Seat::new), losses, failures, is_scrub_wanted, notes }
+        Damage { seat: care.map(|care| care::Seat::new(care, folder)), losses, failures, is_scrub_wanted, notes }
     }
 }

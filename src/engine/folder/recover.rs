@@ -109,7 +109,7 @@ pub(super) fn generation_of(name: &str) -> Option<u64> {
 
 /// A node's folder, opened by its first core and shared by all.
 pub struct NodeStore {
-    data: PathBuf,
+    pub(crate) data: PathBuf,
     layout: Layout,
     /// As `LAYOUT` says now; it only rises.
     format: AtomicU16,

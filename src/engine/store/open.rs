@@ -305,6 +305,8 @@ pub(crate) fn assemble(
     if config.doubts_wall_clock {
         tables.expiry().trusted_ms.set(0);
     }
+    // A replica's data folder changes with each copy.
+    let folder = store.data.parent().filter(|_| wal.kept().is_some()).unwrap_or(&store.data);
     Core {
         io: io.clone(),
         store: store.clone(),
@@ -323,7 +325,7 @@ pub(crate) fn assemble(
         remnant_floors: RemnantFloors::new(io.wall_ms().max(hlc_ms(above))),
         room: Room::new(config.memtable_bytes_min()),
         budget: crate::memory::budget::Budget::new(&config),
-        damage: Damage::new(config.care.as_ref()),
+        damage: Damage::new(config.care.as_ref(), folder),
         stopped: RefCell::default(),
         closing: Cell::new(false),
         flush_work: Signal::new(),
