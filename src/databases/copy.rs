@@ -8,12 +8,11 @@
 //!
 //! A replica that has lost a base or has `damage` asks for a copy, too. It takes only the tables, and keeps its log.
 
-use super::damage::{self, Checked};
 use super::folder::{self, START, Start};
 use super::replica::backlog::read_entries;
 use super::replica::{Over, Replica};
 use super::resources::Direction;
-use super::{founding, lost_base};
+use super::{damage, founding, lost_base};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_cluster::raft::codec::{put_id, put_members, read_id, read_members};
@@ -44,7 +43,9 @@ const SMALL_BYTES: u64 = 1 << 20;
 /// A replica that has waited this long for its turn asks again.
 const TURN_MAX: Duration = Duration::from_secs(20);
 const TURN_EVERY: Duration = Duration::from_millis(20);
+/// The pauses after a damaged copy, and after a leader has refused one because of its damage.
 const DAMAGE_PAUSE: Duration = Duration::from_secs(5);
+const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 /// A frame of a copy.
@@ -68,7 +69,7 @@ pub(crate) enum Part<'a> {
     Offer(u64),
     /// From a leader: its engine has stopped after this record, at a lost base in this place.
     Lost(Seq, &'a [u8]),
-    /// From a replica: the last copy had a bad block.
+    /// From a replica: the last copy had damage. From a leader, instead of an offer: a copy would lack keys.
     Damaged,
 }
 
@@ -182,6 +183,9 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> 
     if index > 0 && replica.backlog.reaches_back_to(index) {
         return send_backlog(replica, stream, index).await;
     }
+    if replica.engine().has_lost_ranges() {
+        return Part::Damaged.send(replica, stream).await;
+    }
     Part::Offer(bytes).send(replica, stream).await?;
     let Some(Part::Accept) = receive(&replica.io, stream).await else { return Ok(()) };
     let Some(_turn) = await_turn(replica, Direction::Sending, bytes).await else { return Ok(()) };
@@ -290,16 +294,13 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             Either::One(Some((stream, _turn))) => fetch(&replica, from, stream, &data).await,
             _ => Ok(None),
         };
-        if matches!(fetched, Ok(Some(_))) {
-            let checked = damage::check(&replica, from, &data).await;
-            let may_have_more = checked == Checked::LacksKeys || replica.may_have_forked() || replica.has_diverged();
-            if checked == Checked::Refused {
-                // The leader scrubs. It then rewrites the table, and hands over if it has lost keys.
-                replica.io.within(DAMAGE_PAUSE, replica.changed.until(|| replica.leader() != Some(from))).await;
-                fetched = Ok(None);
-            } else if may_have_more && replica.last().index > 0 {
-                fetched = set_aside(&replica).await.and(fetched);
-            }
+        if matches!(fetched, Ok(Some(_))) && !damage::is_sound(&replica, from, &data).await {
+            // The leader scrubs. It then rewrites the table, and hands over if it has lost keys.
+            damage::go_without_copy(&replica, from, DAMAGE_PAUSE).await;
+            fetched = Ok(None);
+        }
+        if matches!(fetched, Ok(Some(_))) && (replica.may_have_forked() || replica.has_diverged()) && replica.last().index > 0 {
+            fetched = set_aside(&replica).await.and(fetched);
         }
         match fetched {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
@@ -356,6 +357,10 @@ async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Opti
             }
             setup.host.note_copied();
         },
+        Part::Damaged => {
+            damage::go_without_copy(replica, from, REFUSAL_PAUSE).await;
+            return None;
+        }
         _ => return None,
     };
     let turn = await_turn(replica, Direction::Receiving, bytes).await?;

@@ -2,12 +2,14 @@
 //!
 //! Its log is sound, so it votes and acknowledges. But it serves no reads and declines to lead. It fetches a copy from a sound leader, and
 //! checks all of it before its own tables go. If no replica is sound, the leader serves what it has until the operator accepts the loss.
+//!
+//! Until then that leader gives no copy. Else it could commit entries with a replica that shares its loss, and a sound replica that is down
+//! would fall so far behind that it needs that copy too.
 
 use crate::copy::Part;
 use crate::founding;
 use crate::replica::{Over, Replica};
 use ringkv_cluster::raft::message::NodeId;
-use ringkv_engine::folder::recover::TABLES;
 use ringkv_engine::offline::verify_folder::verify_folder;
 use ringkv_wire::relay::Purpose;
 use std::path::Path;
@@ -25,7 +27,9 @@ pub(crate) async fn keep_mending(replica: Rc<Replica>) {
         let others = Vec::from_iter(replica.members().all().filter(|node| *node != replica.me));
         let fit = Vec::from_iter(others.iter().copied().filter(|node| replica.lines.is_fit(*node)));
         looks = if replica.leader() == Some(replica.me) && !replica.hand_over_to_any(&fit) { LOOKS_MAX.min(looks + 1) } else { 0 };
-        let silent = others.iter().find(|node| !replica.lines.is_up(**node));
+        // The removal of a dead node may wait for this group's majority, and that for a copy.
+        let leaving = replica.setup.nodes.placement().and_then(|placement| placement.leaving);
+        let silent = others.iter().find(|node| !replica.lines.is_up(**node) && Some(**node) != leaving);
         let obstacle = (looks == LOOKS_MAX).then(|| match silent {
             Some(node) => format!("{name} need the copy of node {node}: start that node, replace it, or let it leave"),
             None => format!("no sound replica of {name} can lead; ringkv cluster accept-loss serves what is left on this one"),
@@ -53,28 +57,21 @@ pub(crate) async fn await_end(replica: &Replica) {
     replica.end(Over::Resigned);
 }
 
-/// What the check of a copy has found.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Checked {
-    Sound,
-    /// The leader knows that it has lost keys. This replica's older tables may be the last to have them.
-    LacksKeys,
-    /// It must not replace the replica's tables.
-    Refused,
-}
-
-/// A bad block that nobody has found would spread with each copy, until no replica is sound. A known loss may come along, because the
-/// group may need this replica for a majority. It does not mend a replica that has a loss of its own.
-pub(crate) async fn check(replica: &Replica, from: NodeId, copy: &Path) -> Checked {
-    let Ok(report) = verify_folder(&replica.io, copy).await else { return Checked::Refused };
-    let Some(damage) = report.damage.iter().find(|damage| damage.file != TABLES || replica.engine().has_lost_ranges()) else {
-        return if report.damage.is_empty() { Checked::Sound } else { Checked::LacksKeys };
-    };
+/// Whether a copy may replace the replica's tables. Damage would spread with each copy, until no replica is sound.
+pub(crate) async fn is_sound(replica: &Replica, from: NodeId, copy: &Path) -> bool {
+    let Ok(report) = verify_folder(&replica.io, copy).await else { return false };
+    let Some(damage) = report.damage.first() else { return true };
     replica.setup.host.warn(&format!("the copy of {} from node {from} is damaged: {damage}", replica.setup.name()));
     if let Ok(mut stream) = replica.setup.nodes.open(from, &Purpose::Copy).await
         && Part::Damaged.send(replica, &stream).await.is_ok()
     {
         replica.io.within(AGAIN, stream.receive()).await;
     }
-    Checked::Refused
+    false
+}
+
+/// For a replica that gets no sound copy. It cannot be the leader's successor, and asks again later.
+pub(crate) async fn go_without_copy(replica: &Replica, from: NodeId, pause: Duration) {
+    replica.stuck_at.set(Some(replica.commit()));
+    replica.io.within(pause, replica.changed.until(|| replica.leader() != Some(from))).await;
 }

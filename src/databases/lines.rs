@@ -158,7 +158,8 @@ pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socke
         let is_blocked = replica.setup.host.blocked_leader() == Some(to);
         let is_clock_off = replica.setup.host.clock_trouble().is_some();
         let steadiness = replica.setup.host.steadiness();
-        let declines = is_clock_off || steadiness.is_on_probation || replica.needs_copy();
+        let is_stuck = replica.stuck_at.get() == Some(replica.commit()) && replica.leader() == Some(to);
+        let declines = is_clock_off || steadiness.is_on_probation || replica.needs_copy() || is_stuck;
         let [low, high] = u16::try_from(steadiness.paused.as_millis()).unwrap_or(u16::MAX).to_le_bytes();
         put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), declines.into(), low, high, is_read.into()]));
         let is_due = std::mem::replace(&mut last, pulse.clone()) != pulse;

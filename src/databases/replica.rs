@@ -104,6 +104,8 @@ pub(crate) struct Replica {
     over: RefCell<Option<Over>>,
     /// Set if the replica is far behind, and has to ask this node for its backlog or a copy.
     pub copy_from: Cell<Option<NodeId>>,
+    /// Its commit index when it last needed a copy, and got no sound one.
+    pub stuck_at: Cell<Option<u64>>,
     pub has_warned_of_room: Cell<bool>,
     /// See `Summary::copies`.
     pub copies: RefCell<BTreeMap<NodeId, u64>>,
@@ -164,6 +166,7 @@ impl Replica {
             is_serving: Cell::new(false),
             over: RefCell::default(),
             copy_from: Cell::new(None),
+            stuck_at: Cell::new(None),
             has_warned_of_room: Cell::new(false),
             copies: RefCell::default(),
             changed: Signal::new(),

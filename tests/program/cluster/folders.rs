@@ -8,7 +8,7 @@ use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[test]
 fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
@@ -131,8 +131,7 @@ fn a_replica_takes_no_copy_with_a_bad_block() {
     for at in 0..2 {
         // A snapshot writes the tables.
         cluster.snapshot(at, "flushed");
-        let list = |folder: &Path| fs::read_dir(folder).into_iter().flatten().map(|entry| entry.expect("an entry").path());
-        for table in list(&cluster.data(at).join("databases")).flat_map(|folder| list(&folder.join("tables"))) {
+        for table in tables_of_databases(&cluster.data(at)) {
             File::options().write(true).open(table).and_then(|file| file.write_all_at(&[0xA5; 8], 16)).expect("a table can be written");
         }
     }
@@ -141,6 +140,33 @@ fn a_replica_takes_no_copy_with_a_bad_block() {
     assert!(becomes(PATIENCE, || is_settled(&mut asked, NODES)), "{}", cluster.said());
     assert!(cluster.node(2).said().contains("is damaged: "), "{}", cluster.said());
     databases::is_filled(cluster.node(2));
+}
+
+#[test]
+fn a_leader_that_has_lost_keys_waits_for_the_sound_replica() {
+    let mut cluster = Cluster::start();
+    databases::leader(&cluster);
+    cluster.kill(2);
+    databases::fill(cluster.node(0));
+    // A snapshot writes the tables. After its restart, the leader has no entries for the third replica.
+    cluster.snapshot(0, "flushed");
+    [1, 0].into_iter().for_each(|at| cluster.kill(at));
+    for table in tables_of_databases(&cluster.data(0)) {
+        let middle = fs::metadata(&table).expect("a table has a size").len() / 2;
+        File::options().write(true).open(table).and_then(|file| file.write_all_at(&[0xA5; 8], middle)).expect("a table can be written");
+    }
+    [0, 2].into_iter().for_each(|at| cluster.restart(at));
+    assert!(becomes(PATIENCE, || cluster.node(0).said().contains("need the copy of node 2")), "{}", cluster.said());
+    let said = cluster.node(2).run(&["cluster", "damage"]);
+    assert!([&said.out, &said.err].iter().any(|text| text.contains("node 3 knows of no damage")), "{said:?}");
+    cluster.restart(1);
+    eventually(|| Some(tool_words(cluster.node(1), &["cluster", "damage"])).filter(|said| !said.contains("has lost")).ok_or("damage"));
+    databases::is_filled(cluster.node(2));
+}
+
+fn tables_of_databases(data: &Path) -> Vec<PathBuf> {
+    let list = |folder: &Path| fs::read_dir(folder).into_iter().flatten().map(|entry| entry.expect("an entry").path());
+    list(&data.join("databases")).flat_map(|folder| list(&folder.join("tables"))).collect()
 }
 
 /// Each side starts so many times, and writes so often after each start. Both elect their first leader in the same term.
