@@ -386,6 +386,11 @@ pub fn cannot_heal(node: u64, why: &str) -> String {
     )
 }
 
+/// What follows that sentence if the healing waits. Replacing either node would wait for the vnodes that both have.
+pub fn is_lost_with_another(node: u64) -> String {
+    format!("If another node is lost too, and neither folder comes back, give both up: ringkv cluster lost {node} OTHER")
+}
+
 /// Why an only founder does not begin a cluster by itself (rule I5).
 pub fn needs_order(node: u64, order: &str) -> String {
     format!(

@@ -109,7 +109,8 @@ impl Keeper {
             }
             if io.now() >= until {
                 let advice = words::cannot_heal(cluster.me, &obstacle);
-                return StartFailure::HealsLater(format!("{found} Each start tries to heal it. {advice}"));
+                let both = words::is_lost_with_another(cluster.me);
+                return StartFailure::HealsLater(format!("{found} Each start tries to heal it. {advice}. {both}"));
             }
             io.sleep(ERROR_PAUSE).await;
         }
