@@ -188,7 +188,8 @@ fn a_cached_head_does_not_outlive_the_chunks_that_were_lost() {
         batch.put_value(key(b"large"), &[7; 70_000], engine.next_version(), 0);
         engine.write(&batch).unwrap();
         engine.flush().await.unwrap();
-        assert!(engine.read_value(key(b"large"), 0).await.unwrap().is_some() && engine.stats().cells.entries == 1);
+        assert!(engine.read_value(key(b"large"), 0).await.unwrap().is_some());
+        assert!(engine.core.cells.with(&key(b"large").place(Kind::Head, b""), |_| ()).is_some(), "the head is cached");
         machine.flip(engine, 0, |table| table.offset_of(b"").unwrap());
         scrub(engine, care).await;
         engine.give_up_losses(|_, _| true).await.unwrap();
