@@ -183,7 +183,7 @@ fn a_start_that_meets_a_bad_filter_or_header_and_a_bad_block_loses_only_that_blo
 #[test]
 fn a_cached_head_does_not_outlive_the_chunks_that_were_lost() {
     Machine::new(1).live(async |engine, care, machine| {
-        engine.resize_caches(1 << 20).await;
+        engine.resize_caches(16 << 20).await;
         let mut batch = Batch::new(true);
         batch.put_value(key(b"large"), &[7; 70_000], engine.next_version(), 0);
         engine.write(&batch).unwrap();
