@@ -361,7 +361,7 @@ async fn open_cluster(common: &Rc<Common>, plan: &Plan, layout: &NodeStore) -> R
     // Until core 0 has read what is stored; nobody serves before.
     let topology = Arc::new(cluster.founding.clone());
     let io = &common.io;
-    let handoff = Handoff::open(io, &layout.shard_dir(common.core()), identity, io.random_u64()).await?;
+    let handoff = Handoff::open(io, &layout.shard_dir(common.core()), identity, plan.memory_bytes, io.random_u64()).await?;
     Ok(Some(Rc::new(Cluster::new(common.clone(), cluster, topology, plan.memory_bytes, handoff))))
 }
 

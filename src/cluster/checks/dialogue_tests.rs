@@ -235,7 +235,7 @@ fn a_dialogue_of_moves() {
 #[test]
 fn a_dialogue_of_hints() {
     let mut trace = Trace::default();
-    let limits = Limits { bytes_max: 1000, peer_bytes_max: 400, age_ms_max: 60_000 };
+    let limits = Limits { bytes_max: 1000, peer_bytes_max: 400, hints_max: 1000, age_ms_max: 60_000 };
     let (mut hints, mut now_ms) = (Hints::new(limits, 1), 1_000);
     let mono = |now_ms: u64| Mono(now_ms * 1_000_000);
     for (peer, bytes) in [(2, 150), (2, 150), (2, 150), (3, 100), (2, 10)] {

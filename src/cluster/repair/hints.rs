@@ -6,9 +6,9 @@
 //! fence lets it (`forget::admits` on `Road::Hint`); either way it is done with. So hints are only a faster repair, and where there is no
 //! room for one it is not kept, counted, and left to the comparison of trees.
 //!
-//! Bounds: bytes a peer, bytes in all, peers, and age. What is older than the lag of forgetting may be below the fence, so nothing is kept
-//! longer than that. Replay goes oldest first with a window in flight and a budget of the caller's; silence puts what was in flight back in
-//! its place and doubles the pause, up to a bound.
+//! Bounds: bytes a peer, bytes in all, memory, peers, and age. What is older than the lag of forgetting may be below the fence, so nothing
+//! is kept longer than that. Replay goes oldest first with a window in flight and a budget of the caller's; silence puts what was in flight
+//! back in its place and doubles the pause, up to a bound.
 //!
 //! | bytes of a record | what |
 //! | --- | --- |
@@ -34,6 +34,9 @@ use std::time::Duration;
 const HINT_VERSION: u8 = 1;
 /// A hint costs at least so many bytes, so that the bound on bytes bounds what is remembered of them too.
 const HINT_BYTES_MIN: usize = 64;
+/// What this module and the log keep in memory for each hint. All hints get 1 / `MEMORY_PART` of the core's memory.
+pub const HINT_MEMORY_BYTES: usize = 160;
+const MEMORY_PART: usize = 16;
 /// Hints of one peer that may be under way.
 const WINDOW: usize = 1024;
 const WINDOW_BYTES: usize = 1 << 20;
@@ -47,12 +50,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 pub struct Limits {
     pub(crate) bytes_max: usize,
     pub(crate) peer_bytes_max: usize,
+    pub(crate) hints_max: usize,
     pub(crate) age_ms_max: u64,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits { bytes_max: 1 << 30, peer_bytes_max: 256 << 20, age_ms_max: FORGET_LAG_MS }
+impl Limits {
+    pub fn of_core(memory_bytes: usize) -> Limits {
+        let hints_max = memory_bytes / MEMORY_PART / HINT_MEMORY_BYTES;
+        Limits { bytes_max: 1 << 30, peer_bytes_max: 256 << 20, hints_max, age_ms_max: FORGET_LAG_MS }
     }
 }
 
@@ -112,6 +117,8 @@ struct Peer {
 #[derive(Debug)]
 pub struct Hints {
     limits: Limits,
+    /// See `fit_into`.
+    room_bytes: usize,
     peers: Map<u64, Peer>,
     next: u64,
     figures: Figures,
@@ -122,7 +129,7 @@ impl Hints {
     pub fn new(limits: Limits, seed: u64) -> Hints {
         let age_ms_max = limits.age_ms_max.min(FORGET_LAG_MS);
         let limits = Limits { age_ms_max, ..limits };
-        Hints { limits, peers: Map::with_hasher(Seeded(seed)), next: 1, figures: Figures::default() }
+        Hints { limits, room_bytes: usize::MAX, peers: Map::with_hasher(Seeded(seed)), next: 1, figures: Figures::default() }
     }
 
     pub fn figures(&self) -> Figures {
@@ -150,7 +157,7 @@ impl Hints {
         if !self.peers.contains_key(&id) && self.peers.len() >= MEMBERS_MAX {
             return Err(NotKept::TooManyPeers);
         }
-        if self.figures.bytes + bytes > self.limits.bytes_max {
+        if self.figures.bytes + bytes > self.limits.bytes_max.min(self.room_bytes) || self.figures.hints >= self.limits.hints_max {
             return Err(NotKept::Full);
         }
         let of_peer = self.peers.get(&id).map_or(0, |peer| peer.bytes);
@@ -253,6 +260,19 @@ impl Hints {
         numbers
     }
 
+    /// The disk has so much room for hints from now on (rule O3). Returns the oldest ones beyond it, to be dropped from the log.
+    pub fn fit_into(&mut self, room_bytes: usize) -> Vec<u64> {
+        self.room_bytes = room_bytes;
+        let mut numbers = Vec::new();
+        while self.figures.bytes > room_bytes {
+            let firsts = self.peers.iter().flat_map(|(id, peer)| [&peer.waiting, &peer.flying].map(|kept| (*id, kept.first_key_value())));
+            let oldest = firsts.filter_map(|(id, first)| first.map(|(number, kept)| (id, *number, *kept))).min_by_key(|hint| hint.1);
+            numbers.extend(self.drop_all(vec![oldest.expect("its bytes are counted")]));
+        }
+        self.figures.not_kept += numbers.len() as u64;
+        numbers
+    }
+
     /// A peer has left the cluster: its hints, to be dropped from the log.
     pub fn forget(&mut self, peer: u64) -> Vec<u64> {
         let Some(found) = self.peers.get(&peer) else { return Vec::new() };
@@ -341,7 +361,7 @@ mod tests {
     use ringkv_base::prng::{Prng, seeds};
     use std::collections::BTreeSet;
 
-    const LIMITS: Limits = Limits { bytes_max: 5000, peer_bytes_max: 2000, age_ms_max: 30_000 };
+    const LIMITS: Limits = Limits { bytes_max: 5000, peer_bytes_max: 2000, hints_max: 25, age_ms_max: 30_000 };
 
     /// Random offers, answers, silence and age: nothing is lost but what expired, all within the bounds, each peer's in order.
     #[test]
@@ -368,6 +388,14 @@ mod tests {
                         let (peer, number) = flying.swap_remove(prng.below(flying.len() as u64) as usize);
                         assert_eq!(hints.done(now, peer, number), ended.insert(number), "ends once");
                     }
+                    18 if prng.one_in(10) => {
+                        let (room_bytes, before) =
+                            (prng.below(10_000) as usize, Vec::from_iter(kept.keys().filter(|it| !ended.contains(*it))));
+                        let dropped = hints.fit_into(room_bytes);
+                        assert!(hints.figures.bytes <= room_bytes && dropped.iter().eq(before.into_iter().take(dropped.len())));
+                        ended.extend(dropped);
+                        hints.fit_into(usize::MAX);
+                    }
                     18 => hints.lost(now, peer),
                     _ => {
                         for number in hints.expire(now_ms) {
@@ -377,7 +405,7 @@ mod tests {
                 }
                 let of_peer = |peer: &u64| hints.peers.get(peer).map_or(0, |peer| peer.bytes);
                 assert!(hints.figures.bytes <= LIMITS.bytes_max && (0..5).all(|peer| of_peer(&peer) <= LIMITS.peer_bytes_max));
-                assert_eq!(hints.figures.hints, kept.len() - ended.len());
+                assert!(hints.figures.hints == kept.len() - ended.len() && hints.figures.hints <= LIMITS.hints_max);
             }
             assert!(hints.figures.not_kept > 0 && hints.figures.expired > 0 && hints.figures.replayed > 0, "{:?}", hints.figures);
             for peer in 0..5 {
@@ -389,7 +417,7 @@ mod tests {
 
     #[test]
     fn silence_doubles_the_pause_and_an_answer_ends_it() {
-        let (mut hints, mut now) = (Hints::new(Limits::default(), 1), Mono(1));
+        let (mut hints, mut now) = (Hints::new(Limits::of_core(64 << 20), 1), Mono(1));
         let numbers: Vec<u64> = (0..2 * WINDOW).map(|_| hints.offer(0, 7, 100).unwrap()).collect();
         assert_eq!(hints.next(now, 7, 1 << 20), numbers[..WINDOW]);
         assert!(hints.next(now, 7, 1 << 20).is_empty(), "the window is full");

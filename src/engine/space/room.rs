@@ -327,7 +327,9 @@ impl Engine {
         })
     }
 
-    async fn free_bytes(&self) -> std::io::Result<u64> {
+    /// # Errors
+    /// Of the disk.
+    pub async fn free_bytes(&self) -> std::io::Result<u64> {
         let (io, path) = (&self.core.io, self.core.store.shard_dir(self.core.config.core).join(CURRENT));
         io.free_bytes(&io.open(&path, OpenHow::Read).await?).await
     }

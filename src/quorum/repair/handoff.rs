@@ -11,8 +11,9 @@ use crate::repair::hints::Handoff;
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_base::record::{Record, token_of, vnode_of};
-use ringkv_cluster::repair::hints::HintRecord;
+use ringkv_cluster::repair::hints::{HINT_MEMORY_BYTES, HintRecord};
 use ringkv_peers::links::At;
+use ringkv_runtime::flow::account::Stage;
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::peer::{Head, Message, Place, Road, decode, encode};
 use std::rc::Rc;
@@ -26,6 +27,12 @@ const MAINTAIN_EVERY: Duration = Duration::from_millis(50);
 const EXPIRE_EVERY: u32 = 100;
 /// How long a replica may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// The hints of all cores get 1 / this of the disk that data leaves. Their files may take twice as much.
+const DISK_PART: usize = 8;
+/// A core may always keep so many bytes of hints. They are less than the file that is being written.
+const ROOM_BYTES_MIN: usize = 4 << 20;
+/// The account learns of their memory in such steps.
+const MEMORY_STEP_BYTES: usize = 1 << 20;
 
 impl Handoff {
     /// Keeps a hint for a replica that has not acknowledged a record.
@@ -99,9 +106,18 @@ impl Handoff {
         }
     }
 
+    /// Hints give way before data does (rule O3).
+    async fn make_room(&self, cluster: &Cluster) {
+        let bytes = self.figures().bytes;
+        let free_bytes = if bytes < ROOM_BYTES_MIN / 2 { None } else { cluster.engine.free_bytes().await.ok() };
+        let share = |free_bytes: u64| (free_bytes as usize / usize::from(cluster.node.cores) + bytes) / DISK_PART;
+        let room_bytes = free_bytes.map_or(usize::MAX, share).max(ROOM_BYTES_MIN);
+        self.hints.borrow_mut().fit_into(room_bytes).into_iter().for_each(|number| self.log.done(number));
+    }
+
     /// Maintains the hint log and drops old hints, until the shard stops.
     pub(crate) async fn keep_tidy(&self, cluster: &Rc<Cluster>) {
-        let mut round = 0u32;
+        let (mut round, memory) = (0u32, cluster.admit.account.charge(Stage::Message, 0));
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
             cluster.io.tick(MAINTAIN_EVERY).await;
             round = round.wrapping_add(1);
@@ -109,6 +125,8 @@ impl Handoff {
                 self.hints.borrow_mut().expire(cluster.io.wall_ms()).into_iter().for_each(|number| self.log.done(number));
                 self.forget_strangers(cluster);
             }
+            self.make_room(cluster).await;
+            memory.resize(self.figures().hints * HINT_MEMORY_BYTES / MEMORY_STEP_BYTES * MEMORY_STEP_BYTES);
             // Hints that could not be written are lost and counted. Repair makes up for them.
             let _ = self.log.maintain().await;
         }

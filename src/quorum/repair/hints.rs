@@ -24,8 +24,8 @@ impl Handoff {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn open(io: &Io, dir: &Path, identity: Identity, seed: u64) -> Result<Handoff, EngineError> {
-        let mut hints = Hints::new(Limits::default(), seed);
+    pub async fn open(io: &Io, dir: &Path, identity: Identity, memory_bytes: usize, seed: u64) -> Result<Handoff, EngineError> {
+        let mut hints = Hints::new(Limits::of_core(memory_bytes), seed);
         let config = HintLogConfig { identity, segment_bytes: HINT_SEGMENT_BYTES, bytes_max: HINT_LOG_BYTES_MAX };
         let mut found = |number, bytes: &[u8]| match HintRecord::decode(&mut Reader::new(bytes)) {
             Ok(record) => record.number == number && hints.restore(record.peer, number, bytes.len(), record.written_ms).is_ok(),
