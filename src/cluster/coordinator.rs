@@ -15,6 +15,7 @@
 //!   gets of a key are linearizable. Otherwise a get may return an older value than an earlier get, if no acknowledged put has replaced it.
 //! - **Time.** A request has a deadline, and tells the driver when it needs a tick. No wait lasts beyond the deadline.
 
+pub mod admission;
 pub mod clocks;
 pub mod get;
 pub mod put;

@@ -3,7 +3,7 @@
 //! Each request in flight has a slot. Events go to its state machine: an answer, a broken link, a tick or a new topology. The resulting
 //! effects are carried out at once. A message for another node is written to a link and leaves at the end of the turn. An effect for this
 //! node's own replica goes to `replicate`, and its result comes back as an event. An answered put keeps its slot until every replica has
-//! answered or its deadline has passed, unless slots are short.
+//! answered or its deadline has passed, unless memory is short.
 //!
 //! A frame's id holds slot, generation and attempt, so a late answer is recognized and dropped. All requests for clocks (P1, first round)
 //! of one turn share one frame per link.
@@ -26,6 +26,7 @@ use ringkv_cluster::topology::Topology;
 use ringkv_io::{Class, within};
 use ringkv_peers::links::{At, Link};
 use ringkv_runtime::flow::account::{Lease, Stage};
+use ringkv_runtime::flow::admit::WAITING_BYTES;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
 use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode};
@@ -42,6 +43,8 @@ const TICK_MIN: Duration = Duration::from_micros(200);
 const EMPTIED_GRACE: Duration = Duration::from_millis(200);
 /// How many tasks of one core may wait in `ask_by`.
 const ASKS_MAX: usize = RUNNING_MAX;
+/// A larger put that is ended for its memory leaves no hint. That would take several copies of it.
+const HINTED_BYTES_MAX: usize = 1 << 20;
 
 impl Requests {
     pub(crate) fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
@@ -87,13 +90,17 @@ impl Requests {
         self.begin(cluster, running, out);
     }
 
-    fn begin(&self, cluster: &Rc<Cluster>, running: Box<Running>, out: Vec<Effect>) {
+    fn begin(&self, cluster: &Rc<Cluster>, mut running: Box<Running>, out: Vec<Effect>) {
         let id = self.take_slot();
+        running.began = (cluster.io.now(), cluster.admit.waiting());
         self.running.set(self.running.get() + 1);
         assert!(self.running.get() + self.free.borrow().len() == self.slots.borrow().len(), "a slot is free or has a request");
         self.carry_out(cluster, id, running, out);
-        while self.lingering.borrow().len() > CORE_REQUESTS_MAX / 2 {
+        while self.lingering.borrow().len() > if cluster.admit.owes_too_much() { 1 } else { CORE_REQUESTS_MAX / 2 } {
             let Some(oldest) = self.lingering.borrow_mut().pop_front() else { break };
+            let Some(mut running) = self.take(oldest) else { continue };
+            running.may_hint = running.bytes.len() <= HINTED_BYTES_MAX;
+            self.slots.borrow_mut()[oldest.slot as usize].running = Some(running);
             self.with_put(cluster, oldest, |put, turn| put.let_go(turn));
         }
     }
@@ -126,11 +133,14 @@ impl Requests {
         if running.is_over() {
             assert!(matches!(running.then, Then::Nothing), "a request is answered before it ends");
             self.running.set(self.running.get() - 1);
+            if running.owed_bytes > 0 {
+                cluster.admit.count_owed(-running.owed_bytes.cast_signed());
+            }
             let mut slots = self.slots.borrow_mut();
             let slot = &mut slots[id.slot as usize];
             assert!(slot.generation == id.generation, "a slot is freed once");
             slot.generation = slot.generation.wrapping_add(1);
-            self.wakes.borrow_mut()[id.slot as usize] = Mono(u64::MAX);
+            self.wakes.borrow_mut().remove(id.slot);
             self.free.borrow_mut().push(id.slot);
             let mut lingering = self.lingering.borrow_mut();
             while lingering.front().is_some_and(|id| slots[id.slot as usize].generation != id.generation) {
@@ -141,7 +151,7 @@ impl Requests {
             }
         } else {
             let wake = running.next_wake();
-            self.wakes.borrow_mut()[id.slot as usize] = wake;
+            self.wakes.borrow_mut().set(id.slot, wake);
             if self.running.get() == 1 {
                 self.alarm.set(wake)
             } else {
@@ -186,7 +196,7 @@ impl Requests {
             }
             Effect::Answer(outcome) => self.answer(cluster, id, running, outcome),
             Effect::Hint { to } => {
-                if let Some(cell) = running.cell().filter(|_| to != cluster.me) {
+                if let Some(cell) = running.cell().filter(|_| to != cluster.me && running.may_hint) {
                     cluster.handoff.keep(cluster, to, &running.place(), &cell);
                 }
             }
@@ -319,6 +329,8 @@ impl Requests {
 
     /// Gives the outcome to the client or to the waiting task.
     fn answer(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, outcome: Outcome) {
+        let (now, (began, ahead)) = (cluster.io.now(), running.began);
+        self.admission.borrow_mut().on_answer(now, now.since(began), ahead);
         match (std::mem::replace(&mut running.then, Then::Nothing), &running.machine) {
             (Then::Nothing, _) => {}
             (Then::Wake(waiting), machine) => {
@@ -351,6 +363,8 @@ impl Requests {
         }
         if matches!(running.machine, Machine::Put(_)) && !running.is_over() {
             self.lingering.borrow_mut().push_back(id);
+            running.owed_bytes = WAITING_BYTES + running.bytes.len();
+            cluster.admit.count_owed(running.owed_bytes.cast_signed());
         }
     }
 
@@ -567,16 +581,16 @@ impl Requests {
         while !cluster.io.is_shutting_down() {
             self.alarm.rung().await;
             let now = cluster.io.now();
-            let due: Vec<usize> = self.wakes.borrow().iter().enumerate().filter(|(_, wake)| **wake <= now).map(|(slot, _)| slot).collect();
+            let due = self.wakes.borrow().due(now);
             for slot in due {
-                let id = RequestId { slot: slot as u32, generation: self.slots.borrow()[slot].generation };
+                let id = RequestId { slot, generation: self.slots.borrow()[slot as usize].generation };
                 self.drive(cluster, id, |machine, turn| match machine {
                     Machine::Put(put) => put.on_tick(turn),
                     Machine::Get(get) => get.on_tick(turn),
                 });
             }
-            match self.wakes.borrow().iter().min().filter(|wake| wake.0 < u64::MAX) {
-                Some(wake) => self.alarm.set(now.plus(TICK_MIN).max(*wake)),
+            match self.wakes.borrow().earliest().filter(|wake| wake.0 < u64::MAX) {
+                Some(wake) => self.alarm.set(now.plus(TICK_MIN).max(wake)),
                 None => self.alarm.cancel(),
             }
         }

@@ -9,3 +9,4 @@ pub mod replicate;
 pub mod requests;
 pub mod scan;
 pub(crate) mod shares;
+mod wakes;

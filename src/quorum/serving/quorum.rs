@@ -15,6 +15,8 @@ use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, within};
 use ringkv_runtime::answers::{TOO_LATE, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Promise;
+use ringkv_runtime::flow::account::Stage;
+use ringkv_runtime::flow::admit::WAITING_BYTES;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::mailbox::Mail;
 use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply};
@@ -56,8 +58,20 @@ const AT_ONCE: usize = 32;
 const AT_ONCE_BYTES: usize = 1 << 20;
 /// The time before items are put again that overloaded replicas have refused.
 const OVERLOADED_PAUSE: Duration = Duration::from_millis(10);
+/// About what the wait for the other regions takes in one vnode: a question to each owner.
+const REACH_BYTES: usize = 3 * WAITING_BYTES;
+const NOT_IN_TIME: &str = "so many requests wait that this one would miss its deadline";
 
 impl Cluster {
+    /// The one gate for a client's new request (O2). Returns why it is refused.
+    #[inline]
+    pub fn why_overloaded(&self, deadline: Mono) -> Option<&'static str> {
+        match self.admit.has_room() {
+            false => Some(TOO_MANY_WAIT),
+            true => (!self.requests.admission.borrow().is_in_time(self.io.now(), self.admit.waiting(), deadline)).then_some(NOT_IN_TIME),
+        }
+    }
+
     /// Whether this is a get at ONE of a key that this node owns, which needs no other node.
     pub fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
         let level = self.levels(request).read;
@@ -276,8 +290,10 @@ impl Cluster {
         if failed.is_none() && self.awaits_regions(levels.write) {
             let tokens = items.iter().map(|item| token_of(item.key));
             let vnodes = BTreeMap::from_iter(tokens.map(|token| (vnode_of(token, self.node.vnodes), token)));
-            let reached = all(vnodes.into_values().map(|token| self.reach_regions(request.namespace, token, deadline)).collect()).await;
-            failed = reached.contains(&false).then_some(Outcome::Unknown { version, why: None });
+            let room = within(&self.io, deadline, self.admit.account.reserve(Stage::Waiting, vnodes.len() * REACH_BYTES)).await;
+            let reach = |token| self.reach_regions(request.namespace, token, deadline);
+            let is_reached = room.is_some() && !all(vnodes.into_values().map(reach).collect()).await.contains(&false);
+            failed = (!is_reached).then_some(Outcome::Unknown { version, why: None });
         }
         match failed {
             None => Outcome::Done { version },

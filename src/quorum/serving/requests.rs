@@ -1,8 +1,10 @@
 //! The requests that a core coordinates, as it keeps them. `coordinate` drives them.
 
+use super::wakes::Wakes;
 use ringkv_base::limits::CORE_REQUESTS_MAX;
 use ringkv_base::record::{Expiry, Kind, NamespaceId, Record, Token, Version};
 use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::admission::Admission;
 use ringkv_cluster::coordinator::clocks::Clocks;
 use ringkv_cluster::coordinator::get::Get;
 use ringkv_cluster::coordinator::put::Put;
@@ -182,6 +184,11 @@ pub(crate) struct Running {
     pub(crate) then: Then,
     /// For a large value that was gathered.
     pub(crate) gathered: Option<Lease>,
+    /// When it began, and how many requests were unanswered then.
+    pub(crate) began: (Mono, usize),
+    /// What it pays while it lingers.
+    pub(crate) owed_bytes: usize,
+    pub(crate) may_hint: bool,
 }
 
 impl Running {
@@ -305,7 +312,8 @@ pub struct Requests {
     pub(crate) slots: RefCell<Vec<Slot>>,
     pub(crate) free: RefCell<Vec<u32>>,
     /// When each slot's machine wants to be woken.
-    pub(crate) wakes: RefCell<Vec<Mono>>,
+    pub(crate) wakes: RefCell<Wakes>,
+    pub(crate) admission: RefCell<Admission>,
     pub(crate) running: Cell<usize>,
     /// Puts that were answered and wait for the last replicas, the oldest first.
     pub(crate) lingering: RefCell<VecDeque<RequestId>>,
@@ -331,7 +339,22 @@ impl Begin<'_> {
     #[inline(always)]
     pub(crate) fn running(&self, machine: Machine, stored: What, bytes: Vec<u8>, then: Then) -> Box<Running> {
         let &Begin { namespace, token, key, deadline, levels } = self;
-        Box::new(Running { machine, namespace, token, bytes, key_len: key.len(), stored, levels, deadline, then, gathered: None })
+        let (key_len, (gathered, began, owed_bytes), may_hint) = (key.len(), Default::default(), true);
+        Box::new(Running {
+            machine,
+            namespace,
+            token,
+            bytes,
+            key_len,
+            stored,
+            levels,
+            deadline,
+            then,
+            gathered,
+            began,
+            owed_bytes,
+            may_hint,
+        })
     }
 }
 
@@ -350,6 +373,7 @@ impl Requests {
             slots: RefCell::default(),
             free: RefCell::default(),
             wakes: RefCell::default(),
+            admission: RefCell::default(),
             running: Cell::new(0),
             lingering: RefCell::default(),
             clocks: RefCell::new(Clocks::new(seed)),
@@ -369,7 +393,6 @@ impl Requests {
         let mut slots = self.slots.borrow_mut();
         let slot = self.free.borrow_mut().pop().unwrap_or_else(|| {
             slots.push(Slot::default());
-            self.wakes.borrow_mut().push(Mono(u64::MAX));
             slots.len() as u32 - 1
         });
         assert!(slot < 1 << SLOT_BITS, "the id of a frame has room for the slot");

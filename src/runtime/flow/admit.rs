@@ -1,6 +1,6 @@
 //! What a core takes on at a time. Refusing early costs little and keeps what was taken on within its deadline.
 
-use super::account::{Account, Stage};
+use super::account::{Account, Lease, Stage};
 use super::budget::{Budget, Reservation};
 use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX, REDIS_ANSWER_BYTES_MAX, REDIS_REQUEST_BYTES_MAX};
 use std::cell::Cell;
@@ -8,6 +8,10 @@ use std::rc::Rc;
 
 /// Disk reads of one command at a time.
 const ELEMENTS_AT_ONCE_MAX: usize = 32;
+/// About what a request takes while it waits, beside its key and value: its task or state machine, and its messages.
+pub const WAITING_BYTES: usize = 1024;
+/// The account learns of them in such steps, so most requests do not touch it.
+const STEP_BYTES: usize = 64 * WAITING_BYTES;
 
 /// The limits of one shard.
 pub struct Admit {
@@ -16,6 +20,12 @@ pub struct Admit {
     bytes: Rc<Budget>,
     /// Requests that wait for something: a disk, a lock, another core, the log.
     waiting: Cell<usize>,
+    /// The bytes of answered puts that wait for their last replicas.
+    owed_bytes: Cell<usize>,
+    /// Pays for both.
+    held: Lease,
+    /// A quarter of `Stage::Waiting`. Owed puts get one, and new requests three.
+    quarter_bytes: usize,
     /// Disk reads under way, each counted as one.
     reads: Rc<Budget>,
     /// The bytes in flight. All shards of a core have the same account.
@@ -57,7 +67,9 @@ impl Admit {
     /// `read_bytes_max` is for the disk reads under way.
     pub fn new(account: Rc<Account>, read_bytes_max: usize, limits: CommandLimits) -> Rc<Admit> {
         let (bytes, reads) = (Budget::new(read_bytes_max), Budget::new(CORE_READS_MAX));
-        Rc::new(Admit { bytes, waiting: Cell::new(0), reads, account, conns: Cell::new(0), limits })
+        let (held, quarter_bytes) = (account.charge(Stage::Waiting, 0), account.cap(Stage::Waiting) / 4);
+        let (waiting, owed_bytes, conns) = Default::default();
+        Rc::new(Admit { bytes, waiting, owed_bytes, held, quarter_bytes, reads, account, conns, limits })
     }
 
     /// What each connection could hold of replies, if all got one at once.
@@ -72,6 +84,7 @@ impl Admit {
         let fits = self.waiting.get() < CORE_REQUESTS_MAX;
         if fits {
             self.waiting.set(self.waiting.get() + 1);
+            self.recount();
         }
         fits
     }
@@ -79,6 +92,30 @@ impl Admit {
     pub fn end(&self) {
         assert!(self.waiting.get() > 0, "more requests ended than began");
         self.waiting.set(self.waiting.get() - 1);
+        self.recount();
+    }
+
+    /// Whether there is memory for a client's new request. Work that another node has admitted only needs `begin`, so it goes first.
+    #[inline]
+    pub fn has_room(&self) -> bool {
+        self.waiting.get() < (3 * self.quarter_bytes / WAITING_BYTES).min(CORE_REQUESTS_MAX / 4 * 3)
+    }
+
+    /// Adds or removes the bytes of an answered put.
+    #[inline]
+    pub fn count_owed(&self, bytes: isize) {
+        self.owed_bytes.update(|owed| owed.strict_add_signed(bytes));
+        self.recount();
+    }
+
+    #[inline]
+    pub fn owes_too_much(&self) -> bool {
+        self.owed_bytes.get() > self.quarter_bytes
+    }
+
+    #[inline]
+    fn recount(&self) {
+        self.held.resize((self.waiting.get() * WAITING_BYTES + self.owed_bytes.get()) / STEP_BYTES * STEP_BYTES);
     }
 
     pub fn waiting(&self) -> usize {
@@ -112,6 +149,20 @@ mod tests {
     use std::future::Future;
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
+
+    #[test]
+    fn waiting_requests_and_owed_puts_pay_into_the_account_and_new_requests_leave_room_for_admitted_work() {
+        let admit = Admit::new(Account::new(48 << 20, None), 100, CommandLimits::default());
+        while admit.has_room() {
+            assert!(admit.begin());
+        }
+        assert!(admit.account.held() == 12 << 20 && admit.begin());
+        admit.count_owed(5 << 20);
+        assert!(admit.account.held() == 17 << 20 && admit.owes_too_much());
+        admit.count_owed(-5 << 20);
+        (0..admit.waiting()).for_each(|_| admit.end());
+        assert!(admit.account.held() == 0 && admit.has_room() && !admit.owes_too_much());
+    }
 
     #[test]
     fn bytes_and_reads_are_bounded_and_come_back() {

@@ -30,11 +30,16 @@ pub(crate) fn coordinate(
 ) {
     let deadline = shard.common.deadline(request.deadline_ms);
     let later = |ticket| perform::spawn(shard, ticket, form, body.to_vec(), deadline);
+    let reads_here = matches!(request.command, Command::Get { .. } | Command::Ttl { .. }) && cluster.reads_here(request, token);
+    if reads_here && matches!(execute(shard, &ticket, request, token), Progress::Done) {
+        return;
+    }
+    // The parts of a larger request were admitted with it.
+    if let Some(why) = cluster.why_overloaded(deadline).filter(|_| matches!(ticket.origin, Origin::Connection(_) | Origin::Core { .. })) {
+        return shard.common.fail(&ticket, ErrorCode::Overloaded, why);
+    }
     match &request.command {
-        Command::Get { .. } | Command::Ttl { .. } if cluster.reads_here(request, token) => match execute(shard, &ticket, request, token) {
-            Progress::Done => {}
-            Progress::Wait | Progress::WaitTurn { .. } => later(ticket),
-        },
+        _ if reads_here => later(ticket),
         Command::Get { key } => match &ticket.origin {
             // As on a single node, room for the answer is reserved before the answer is made.
             Origin::Connection(conn) => match conn.try_promise(ANSWER_BYTES_GUESS) {
