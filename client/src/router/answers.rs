@@ -231,6 +231,7 @@ impl Router {
         let is_transient = is_unknown || is_overload || is_removed || error.is_harmless() || is_movable && (is_full || is_local(&error));
         let is_safe = operation.is_repeatable() || !operation.is_in_doubt;
         let may_retry = is_transient && is_safe && operation.retries < retries_max && now < operation.give_up_at;
+        let may_retry = may_retry && (!is_overload || self.pace.pay_for_overload());
         operation.is_spent = !may_retry;
         let operation = &self.operations[&ticket];
         let has_hope = operation.flights.iter().any(|(link, _)| !self.is_link_down(*link) || !may_retry && operation.writes());

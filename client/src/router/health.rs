@@ -18,6 +18,9 @@ const HEDGE_COST: i32 = 100;
 const CREDIT_MAX: i32 = 100 * HEDGE_COST;
 /// Requests at a silent node may borrow this much, so that a new client fails over at once, too.
 const DEBT_MAX: i32 = 32 * HEDGE_COST;
+/// So many requests pay for one retry after `Overloaded`. A burst may use what was saved.
+const OVERLOAD_COST: u32 = 5;
+const OVERLOAD_CREDIT_MAX: u32 = 4096 * OVERLOAD_COST;
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
@@ -73,11 +76,12 @@ pub(super) struct Pace {
     /// When the last late answer came.
     raised_at: Mono,
     credit: i32,
+    overload_credit: u32,
 }
 
 impl Default for Pace {
     fn default() -> Pace {
-        Pace { mean_ns: 0, deviation_ns: 0, raised_at: Mono(0), credit: 2 * HEDGE_COST }
+        Pace { mean_ns: 0, deviation_ns: 0, raised_at: Mono(0), credit: 2 * HEDGE_COST, overload_credit: OVERLOAD_CREDIT_MAX }
     }
 }
 
@@ -107,6 +111,12 @@ impl Pace {
 
     pub(super) fn note_request(&mut self) {
         self.credit = (self.credit + 1).min(CREDIT_MAX);
+        self.overload_credit = (self.overload_credit + 1).min(OVERLOAD_CREDIT_MAX);
+    }
+
+    /// Pays for a retry after `Overloaded`. Without a budget, retries would triple the load just when it is too high.
+    pub(super) fn pay_for_overload(&mut self) -> bool {
+        self.overload_credit.checked_sub(OVERLOAD_COST).map(|left| self.overload_credit = left).is_some()
     }
 
     pub(super) fn may_hedge(&self) -> bool {
@@ -121,8 +131,28 @@ impl Pace {
         self.credit = (self.credit - HEDGE_COST).max(-DEBT_MAX);
     }
 
-    /// A retry is never refused, since its request would fail. It uses up the credit for hedges.
+    /// No other retry is refused, since its request would fail. It uses up the credit for hedges.
     pub(super) fn note_retry(&mut self) {
         self.credit -= self.credit.clamp(0, HEDGE_COST);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lasting_overload_gets_a_retry_for_one_request_in_five() {
+        let mut pace = Pace::default();
+        let mut retries = |requests| {
+            let retried = |_: &usize| {
+                pace.note_request();
+                pace.pay_for_overload()
+            };
+            (0..requests).filter(retried).count()
+        };
+        assert_eq!(retries(4096), 4096);
+        retries(10_000);
+        assert_eq!(retries(10_000), 2000);
     }
 }
