@@ -206,6 +206,11 @@ impl Session {
                 self.redis.figures.add(Count::BytesIn, bytes.len() as u64);
                 reader.feed(&self.client.commands_of(&bytes));
             }
+            if let Some(arrived) = self.dispatcher.responder.arrived.take() {
+                self.redis.figures.add(Count::BytesIn, arrived.bytes.len() as u64);
+                reader.feed(&arrived.bytes);
+                self.read_ahead = Some(arrived.lease);
+            }
         }
     }
 

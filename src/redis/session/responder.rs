@@ -2,6 +2,7 @@
 
 use super::export::Wish;
 use super::output::Output;
+use super::stream::Arrived;
 use crate::Redis;
 use crate::client::Client;
 use crate::stats::monitor::Giver;
@@ -70,12 +71,14 @@ pub(crate) struct Responder {
     /// The id of a native `call`, until its job is sent.
     pub call_id: Option<Box<CallId>>,
     pub export: Wish,
+    /// The requests that have arrived while a reply was streamed.
+    pub arrived: Option<Box<Arrived>>,
 }
 
 impl Responder {
     pub(crate) fn new(redis: Rc<Redis>, client: Rc<Client>) -> Responder {
         let output = Output::new(client.clone(), &redis.common.engine);
-        Responder { redis, client, output, deadline: None, call_id: None, export: Wish::default() }
+        Responder { redis, client, output, deadline: None, call_id: None, export: Wish::default(), arrived: None }
     }
 
     #[inline]

@@ -10,17 +10,52 @@ use crate::jobs::lanes::Sent;
 use crate::jobs::{Cancel, Outcome, Unanswered};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{CommandSpec, Flag};
+use ringkv_io::executor::signal::{Either, either};
 use ringkv_keyspace::readers::moment::PIECE_BYTES;
 use ringkv_keyspace::readers::streamed::{REPLY_END, StreamedRead, streamed_from};
-use ringkv_runtime::flow::account::Lease;
+use ringkv_runtime::conn::Conn;
+use ringkv_runtime::flow::account::{Account, Lease, Stage};
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// A client that takes no piece for this long is disconnected, as by `repl-timeout` of Redis.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
+/// `Arrived` pays for so many bytes at a time.
+const ARRIVED_STEP_BYTES: usize = 64 * 1024;
+
+/// Input behind a streamed reply. Many clients write a whole pipeline before they read. So they would wait for the node, and it for them.
+pub(crate) struct Arrived {
+    pub bytes: Vec<u8>,
+    /// The bytes take the place of a reply that the client has not read, so they pay as one.
+    pub lease: Lease,
+}
+
+impl Arrived {
+    /// Takes input while there is room for it, and never returns. It is safe to cancel.
+    async fn take_in(&mut self, account: &Account, conn: &Conn) -> Done {
+        while !conn.take_in(&mut self.bytes, self.lease.bytes()).await
+            && self.bytes.len() < account.command_bytes()
+            && account.fits(Stage::Reply, self.bytes.len() / 8 + ARRIVED_STEP_BYTES)
+        {
+            self.lease.resize(self.bytes.len() + ARRIVED_STEP_BYTES);
+        }
+        std::future::pending().await
+    }
+}
 
 impl Responder {
+    /// `send` for a piece of a reply. The client's next requests are received meanwhile.
+    async fn send_piece(&mut self, piece: Vec<u8>) -> Done {
+        let (account, conn) = (Rc::clone(&self.redis.common.admit.account), self.client.conn.clone());
+        let fresh = || Box::new(Arrived { bytes: Vec::new(), lease: account.charge(Stage::Reply, 0) });
+        let mut arrived = self.arrived.take().unwrap_or_else(fresh);
+        let (Either::One(sent) | Either::Other(sent)) = either(send(self, piece), arrived.take_in(&account, &conn)).await;
+        self.arrived = Some(arrived);
+        sent
+    }
+
     /// Whether the client can take the reply of this command in pieces. A snapshot tells of no misses, and tracks no keys.
     pub(crate) fn takes_pieces(&self, row: &CommandSpec) -> bool {
         let client = &self.client;
@@ -52,7 +87,7 @@ impl Responder {
         let (redis, responder) = (self.redis.clone(), RefCell::new(Some(&mut *self)));
         let sent = read.send(len, async |piece| {
             let Some(lent) = responder.take() else { return false };
-            let is_sent = send(lent, piece).await.is_ok();
+            let is_sent = lent.send_piece(piece).await.is_ok();
             // It stays away if the client has gone.
             responder.replace(is_sent.then_some(lent));
             is_sent
@@ -86,7 +121,7 @@ impl Responder {
             sent.changed.until(|| sent.is_over() || sent.has_piece()).await;
             let Some(piece) = sent.take_piece() else { break };
             (has_begun, *reserved) = (true, None);
-            if send(self, piece).await.is_err() {
+            if Box::pin(self.send_piece(piece)).await.is_err() {
                 sent.cancel(Cancel::Gone);
                 self.drop_reader();
                 return Err(Unanswered::Unknown);

@@ -41,6 +41,22 @@ fn a_reply_above_the_bound_shows_its_moment_and_keeps_no_writer_waiting() {
 
 #[test]
 #[ignore = "full tier"]
+fn a_client_may_write_a_long_pipeline_before_it_reads_a_streamed_reply() {
+    let node = Node::fresh(&FLAGS);
+    let (mut client, value) = (Typed::connect(node.redis), "0123456789".repeat(100_000));
+    assert_eq!(client.ask(&set_long("key", "0123456789", 100_000)), ":1");
+    client.reader.get_ref().set_write_timeout(Some(PATIENCE)).unwrap();
+    client.send(&format!("mget{}", " key".repeat(60)));
+    (0..16).for_each(|_| client.send_words(&["append", "later", &value]));
+    assert_eq!((&mut client.reader).lines().next().unwrap().unwrap(), "*60");
+    assert!((0..60).all(|_| client.answer() == value));
+    (1..=16).for_each(|count| assert_eq!(client.answer(), format!(":{}", count * value.len())));
+    assert!(peak_bytes(&node) < BOUND_BYTES, "{}", peak_bytes(&node));
+    assert!(becomes(PATIENCE, || node.metric("ringkv_replies_streamed_total") == 1.0));
+}
+
+#[test]
+#[ignore = "full tier"]
 fn a_script_above_the_bound_overdraws_and_its_writes_survive_a_kill() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &FLAGS);
