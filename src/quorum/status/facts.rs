@@ -73,7 +73,8 @@ impl Facts {
         let are_members = self.topology.nodes().iter().all(|node| node.state == NodeState::Member);
         let is_well = |node: &NodeRow| node.is_up && self.upkeep(node.spec.id).is_none_or(|it| !it.refuses_writes && !it.is_damaged());
         let are_up = self.hears_all && self.nodes.iter().all(is_well);
-        are_members && are_up && self.moves.is_empty() && self.serves_all() && self.view.in_use().all(PartitionView::is_well)
+        let is_placed = self.moves.is_empty() && self.topology.short_vnodes() == 0;
+        are_members && are_up && is_placed && self.serves_all() && self.view.in_use().all(PartitionView::is_well)
     }
 }
 
