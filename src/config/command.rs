@@ -193,7 +193,7 @@ pub enum Word {
         /// Until the keys have moved.
         waits: bool,
     },
-    /// Corrects the counts of collections, in one database or in all.
+    /// Corrects the counts of collections, in one database, or in all and in the strict namespaces.
     Mend {
         number: Option<u8>,
     },

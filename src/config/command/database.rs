@@ -30,7 +30,7 @@ pub(super) enum DatabaseVerb {
         change: Change,
         prefix: Option<OsString>,
     },
-    /// Correct each collection whose count and elements disagree, in one database or in all
+    /// Correct each collection whose count and elements disagree, in one database, or in all and in the strict namespaces
     Mend {
         #[arg(value_name = "N", value_parser = number())]
         number: Option<u8>,

@@ -69,8 +69,10 @@ fn verify_names_each_wrong_count_and_one_command_mends_all() {
     let mut client = Typed::connect(node.redis);
     assert!(client.ask("smembers set").contains("cannot be read"));
     assert_eq!(client.ask("scard sound"), ":300", "the next reply is not shifted");
+    assert_eq!(node.run(&["ns", "create", "strict", "--strict"]).code, 0);
+    assert_eq!(node.run(&["call", "--namespace", "strict", "sadd", "set", "member"]).code, 0);
     let mended = run(&["database", "mend", "--port", &node.native.port().to_string()]);
-    assert_eq!((mended.code, mended.out.lines().last()), (0, Some("5 collections checked, 4 mended")), "{mended:?}");
+    assert_eq!((mended.code, mended.out.lines().last()), (0, Some("6 collections checked, 4 mended")), "{mended:?}");
     for (key, count, len) in wrong {
         assert_eq!(client.ask(&format!("{count} {key}")), format!(":{len}"));
         assert!(client.ask(&format!("expiretime {key}")).starts_with(":41024"), "{key} keeps its deadline");
