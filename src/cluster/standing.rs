@@ -18,6 +18,7 @@
 
 use crate::coordinator::Planted;
 use crate::groups::GroupId;
+use crate::topology::founding;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{CORES_MAX, NODES_MAX, VNODES_DEFAULT};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -215,6 +216,10 @@ pub struct Standing {
     /// The nodes whose check this life has passed, and whether those were all members at the last write.
     checked_by: BTreeSet<u64>,
     is_checked_by_all: bool,
+    /// As `Topology::founding` gives it. The node sets it whenever it has a topology.
+    pub founding: u64,
+    /// The last node that has failed `shares_founding`. The node takes it, and reports it.
+    pub stranger: Option<u64>,
 }
 
 impl Standing {
@@ -316,6 +321,13 @@ impl Standing {
         let mut lives = self.testimony(|node| node == to)?;
         lives.truncate(1 + INTRODUCED_MAX);
         Some(lives)
+    }
+
+    /// Comes before `check`. Nodes of two foundings get no link, and are no witnesses of each other.
+    pub fn shares_founding(&mut self, node: u64, theirs: u64) -> bool {
+        let is_stranger = founding::differ(self.founding, theirs);
+        self.stranger = is_stranger.then_some(node).or(self.stranger);
+        !is_stranger
     }
 
     /// Whether this folder has every life of its node that another node's testimony has. If not, it is refused for good.

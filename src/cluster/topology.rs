@@ -398,10 +398,10 @@ impl Topology {
     }
 
     /// Whether the next decision may be for `next`, as far as can be told without knowing the change. What founds a cluster is the same
-    /// whoever proposes it.
+    /// whoever proposes it, except for its name.
     pub fn may_precede(&self, next: &Topology) -> bool {
         let follows = (next.cluster, next.vnodes(), next.epoch) == (self.cluster, self.vnodes(), self.epoch + 1);
-        follows && (self.is_founded() || self.founded().is_ok_and(|founded| founded == *next))
+        follows && (self.is_founded() || self.founded().is_ok_and(|founded| founded.named(next.settings.founding) == *next))
     }
 
     /// Whether `me`, which comes from this topology to a newer one, has been there before and forgotten it, so that what it once

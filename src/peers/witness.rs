@@ -2,13 +2,14 @@
 //! No link is used before that, and no timer opens this gate (rules I2 and I3). `ringkv_cluster::standing` decides.
 //!
 //! ```text
-//! dialler → Lives: mine, and those of yours that I know
+//! dialler → Lives: the name of my founding (u64); my life, and those of yours that I know
 //!         ← Lives: the same, if the acceptor has passed
 //! dialler → Passed
 //! ```
 //!
 //! Each function returns `None` if the link must not be used. `said` has the bytes that were received and not yet taken.
 
+use ringkv_base::codec::Reader;
 use ringkv_base::limits::HELLO_BYTES_MAX;
 use ringkv_cluster::standing::{Life, SharedStanding, decode_lives, encode_lives};
 use ringkv_io::{Io, Socket};
@@ -52,15 +53,19 @@ impl Gate<'_> {
     async fn introduce(&self) -> Option<Vec<Life>> {
         loop {
             let introduction = self.standing.lock().introduction(self.node);
+            let founding = self.standing.lock().founding.to_le_bytes();
             match introduction {
-                Some(lives) => return self.send(kind::LIVES, &encode_lives(&lives)).await.map(|()| lives),
+                Some(lives) => return self.send(kind::LIVES, &[&founding[..], &encode_lives(&lives)].concat()).await.map(|()| lives),
                 None => self.pause().await?,
             }
         }
     }
 
     async fn check(&mut self) -> Option<Life> {
-        let lives = decode_lives(&self.receive(kind::LIVES).await?).ok()?;
+        let body = self.receive(kind::LIVES).await?;
+        let mut reader = Reader::new(&body);
+        let (founding, lives) = (reader.u64().ok()?, decode_lives(reader.rest()).ok()?);
+        self.standing.lock().shares_founding(self.node, founding).then_some(())?;
         let life = *lives.first().filter(|life| life.node == self.node)?;
         self.standing.lock().check(&lives).then_some(life)
     }

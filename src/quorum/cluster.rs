@@ -270,6 +270,7 @@ impl Cluster {
     pub fn learn_topology(self: &Rc<Cluster>, topology: &Arc<Topology>) {
         let first_new_epoch = self.epoch() + 1;
         if self.ring.replace(topology) {
+            self.standing.lock().founding = topology.founding();
             self.begin_moves();
             self.set_repair_pairs();
             self.repair.forgive();

@@ -574,6 +574,7 @@ impl Cluster {
             }
             let proposal = Proposal { cluster: ours.cluster(), vnodes: ours.vnodes(), epoch: ours.epoch(), change };
             let next = ours.apply(&proposal).map_err(|refused| refused.to_string())?;
+            let next = if ours.is_founded() { next } else { next.named(self.boot) };
             let mut bytes = Vec::new();
             topology_codec::encode(&next, &mut bytes);
             // Another proposer may have found this change accepted, and made it.

@@ -224,6 +224,7 @@ async fn load_topology(
     drawn: u64,
 ) -> Result<Topology, StartFailure> {
     let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
+    decisions::check_founding(&shard.common.engine, told).await?;
     let loaded =
         decisions::load(&shard.common.io, &shard.common.engine, (plan, told), decisions::Whose { drawn, namespaces, version }).await;
     // An old folder may not fit the topology that was told. If a witness refuses it too, the node heals.

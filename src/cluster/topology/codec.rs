@@ -12,7 +12,7 @@
 //! | 0 or 1 | replication factors, a bit each; nothing where there is only the usual one |
 //! | 0, or 1 and 1 a vnode | from version 4 on: the next size of Raft groups (0: none), and each vnode's; nothing if all are 3 |
 //! | 0, or varint and as many | from version 6 on, behind both of these: vnode (varint), how many of its first three owners are left (1) |
-//! | 0 or more | from version 6 on, behind all of these: rates, and the replicas of namespaces (`settings`) |
+//! | 0 or more | from version 6 on, behind all of these: rates, the replicas of namespaces, and the founding's name (`settings`) |
 //! | 8 | xxh3 of all before |
 //!
 //! Owners are a count (1) and as many varint indexes of nodes. Integers are little-endian, varints LEB128.

@@ -1,8 +1,12 @@
 //! How a cluster begins: each founder is started with the same list of all founders, and what they were told names the cluster.
+//!
+//! The same list can found a cluster twice, as after its founders were wiped. So the decision that founds it draws a name (rule I5).
 
+use super::Topology;
 use crate::gossip::CLUSTER_UNKNOWN;
 use crate::gossip::member::Address;
 use ringkv_base::checksum::hash64;
+use ringkv_base::limits::STANDING_VERSION;
 
 /// One of the nodes that a cluster begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,9 +47,51 @@ pub fn founding_id(founders: &[Founder], vnodes: u32, cores: u16) -> u64 {
     }
 }
 
+/// Whether two results of `Topology::founding` are of different clusters.
+pub fn differ(ours: u64, theirs: u64) -> bool {
+    ours != theirs && ours != 0 && theirs != 0
+}
+
+impl Topology {
+    /// The name of the cluster's founding. It is 0 until then, and 1 for all that older releases have founded.
+    pub fn founding(&self) -> u64 {
+        if self.is_founded() { self.settings.founding.max(1) } else { 0 }
+    }
+
+    /// For the topology that founds a cluster. `name` is a random number.
+    #[must_use]
+    pub fn named(mut self, name: u64) -> Topology {
+        self.settings.founding = if self.version >= STANDING_VERSION { name } else { 0 };
+        self
+    }
+
+    /// False if this topology certainly does not come from an older one: it lacks a change of some vnode's owners.
+    pub fn may_come_from(&self, older: &Topology) -> bool {
+        !differ(self.founding(), older.founding()) && self.since.iter().zip(&older.since).all(|(now, before)| now >= before)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::{Change, NodeSpec, Proposal, codec};
+
+    #[test]
+    fn two_foundings_of_one_list_differ_and_so_does_a_history_without_a_join() {
+        let spec = |id| NodeSpec { id, native: format!("n:{id}"), gossip: format!("g:{id}"), cores: 1, weight: 1, rack: String::new() };
+        let after = |before: &Topology, change| before.apply(&Proposal { cluster: 7, vnodes: 16, epoch: before.epoch(), change }).unwrap();
+        let list = Topology::found(7, 16, vec![spec(1)]).unwrap();
+        let [old, first, second] = [0, 5, u64::MAX].map(|name| list.founded().unwrap().named(name));
+        for founded in [&old, &first, &second] {
+            let mut bytes = Vec::new();
+            codec::encode(founded, &mut bytes);
+            assert!(codec::decode(&bytes).unwrap() == *founded && list.may_precede(founded) && founded.may_come_from(&list));
+        }
+        assert!(!second.may_come_from(&first) && !old.may_come_from(&first) && !first.may_come_from(&old));
+        let joined = after(&first, Change::Join(spec(2)));
+        let alone = (2..6).fold(first.clone(), |before, weight| after(&before, Change::Weight { node: 1, weight }));
+        assert!(joined.may_come_from(&first) && alone.may_come_from(&first) && !alone.may_come_from(&joined));
+    }
 
     fn founder(node: u64, last: u8, port: u16) -> Founder {
         Founder { node, native: Address::v4([10, 0, 0, last], port) }

@@ -59,24 +59,30 @@ pub(super) struct Settings {
     copies: BTreeMap<NamespaceId, u8>,
     pub resize: Option<Resize>,
     pub fork: Option<Fork>,
+    /// See `Topology::founding`. It is 0 in a cluster that an older release has founded.
+    pub founding: u64,
 }
+
+const NO_FORK: Fork = Fork { node: 0, epoch: 0 };
 
 const NO_RESIZE: Resize = Resize { namespace: 0, from: 0, to: 0 };
 
 impl Settings {
     /// Varints: the rates; a count, and as many namespaces with their replicas (1); the namespace, `from` (1) and `to` (1) of a resize,
-    /// or zeros if only a fork follows; node and epoch of a fork.
+    /// or zeros if only more follows; node and epoch of a fork, or zeros likewise; the name of the founding.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
+        let founding = Some(self.founding).filter(|name| *name != 0);
+        let fork = self.fork.or(founding.and(Some(NO_FORK)));
         self.rates_mib.into_iter().chain([self.copies.len() as u64]).for_each(|number| put_varint(out, number));
         for (namespace, copies) in &self.copies {
             put_varint(out, u64::from(*namespace));
             out.push(*copies);
         }
-        if let Some(Resize { namespace, from, to }) = self.resize.or(self.fork.and(Some(NO_RESIZE))) {
+        if let Some(Resize { namespace, from, to }) = self.resize.or(fork.and(Some(NO_RESIZE))) {
             put_varint(out, namespace.into());
             out.extend([from, to]);
         }
-        self.fork.into_iter().flat_map(|fork| [fork.node, fork.epoch]).for_each(|number| put_varint(out, number));
+        fork.into_iter().flat_map(|fork| [fork.node, fork.epoch]).chain(founding).for_each(|number| put_varint(out, number));
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Settings, Malformed> {
@@ -86,7 +92,9 @@ impl Settings {
         let resize =
             if reader.is_empty() { None } else { Some(Resize { namespace: namespace(reader)?, from: reader.u8()?, to: reader.u8()? }) };
         let fork = if reader.is_empty() { None } else { Some(Fork { node: reader.varint()?, epoch: reader.varint()? }) };
-        Ok(Settings { rates_mib, copies, resize: resize.filter(|resize| *resize != NO_RESIZE || fork.is_none()), fork })
+        let founding = if reader.is_empty() { 0 } else { reader.varint()? };
+        let resize = resize.filter(|resize| *resize != NO_RESIZE || fork.is_none());
+        Ok(Settings { rates_mib, copies, resize, fork: fork.filter(|fork| *fork != NO_FORK || founding == 0), founding })
     }
 }
 
@@ -164,7 +172,7 @@ impl Topology {
     }
 
     pub(super) fn has_sound_settings(&self) -> bool {
-        let Settings { rates_mib, copies, resize, fork } = &self.settings;
+        let Settings { rates_mib, copies, resize, fork, .. } = &self.settings;
         let mut factors = copies.values().copied().chain(resize.iter().flat_map(|it| [it.from, it.to]));
         rates_mib.iter().all(|mib| mib <= RATES_MIB.end())
             && factors.all(|rf| self.has_factor(rf.into()))

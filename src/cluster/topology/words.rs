@@ -400,6 +400,14 @@ pub fn needs_order(node: u64, order: &str) -> String {
     )
 }
 
+/// Why two nodes with the same id of their cluster have nothing to do with each other (rule I5). `other` names the second one.
+pub fn other_founding(other: &str) -> String {
+    format!(
+        "the data folder belongs to another founding of this cluster than {other}: the same founders have begun it twice. Stop the nodes \
+         of the founding that you do not want, and start them only on empty folders"
+    )
+}
+
 /// Why a copy of a node does not start beside it.
 pub fn runs_already(node: u64, at: &dyn std::fmt::Display) -> String {
     format!(

@@ -13,7 +13,7 @@ use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::codec as topology_codec;
 use ringkv_cluster::topology::codec::DecodeError;
 use ringkv_cluster::topology::decide::{Acceptor, Register, acceptors};
-use ringkv_cluster::topology::{Change, Topology};
+use ringkv_cluster::topology::{Change, Topology, founding, words};
 use ringkv_engine::{Engine, EngineError, Seq};
 use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, Io, Task};
@@ -70,10 +70,7 @@ pub async fn load(
     if whose.drawn != plan.node {
         check_name(engine, plan, &whose, now_ms).await?;
     }
-    let stored = engine.read_value(key_of(TOPOLOGY_KEY), now_ms).await?;
-    let decode = |bytes: &[u8]| topology_codec::decode(bytes).map_err(|error| corrupt("the topology", &error));
-    let stored = stored.map(|value| decode(&value.bytes)).transpose()?;
-    let before = stored.unwrap_or_else(|| Topology::unknown(told.cluster(), told.vnodes()));
+    let before = stored_topology(engine).await?.unwrap_or_else(|| Topology::unknown(told.cluster(), told.vnodes()));
     if before.epoch() == 0
         && let Some(alone) = plan.alone.as_ref().filter(|_| whose.is_of_one(&plan.founding))
     {
@@ -89,7 +86,8 @@ pub async fn load(
                    cluster with --founders and its own address";
         return Err(StartFailure::Contradiction(why.to_owned()));
     }
-    if before.epoch() >= told.epoch() {
+    // No witness has checked the node that told it. If that one was set back, a link will refuse it.
+    if before.epoch() >= told.epoch() || !told.may_come_from(&before) {
         return Ok((before, register));
     }
     let said_yes = Acceptor::new(register.clone()).has_accepted(before.epoch());
@@ -100,6 +98,23 @@ pub async fn load(
     }
     store_topology(engine, told).await?;
     Ok((told.clone(), register))
+}
+
+async fn stored_topology(engine: &Engine) -> Result<Option<Topology>, EngineError> {
+    let stored = engine.read_value(key_of(TOPOLOGY_KEY), 0).await?;
+    stored.map(|value| topology_codec::decode(&value.bytes).map_err(|error| corrupt("the topology", &error))).transpose()
+}
+
+/// Call it before `load`. A node that is alone in another founding gives way by itself, once this one calls it.
+///
+/// # Errors
+/// `Contradiction` if the members that this node was told of are of another founding; as `load`.
+pub async fn check_founding(engine: &Engine, told: &Topology) -> Result<(), StartFailure> {
+    let is_other = |stored: Topology| founding::differ(stored.founding(), told.founding()) && told.nodes().len() > 1;
+    if stored_topology(engine).await?.is_some_and(is_other) {
+        return Err(StartFailure::Contradiction(words::other_founding("the nodes that its flags name")));
+    }
+    Ok(())
 }
 
 /// Whether the data folder has been part of a cluster.
@@ -224,6 +239,7 @@ impl Cluster {
         let ours = self.topology();
         match topology_codec::decode(bytes) {
             Ok(topology) if topology.cluster() != ours.cluster() || topology.vnodes() != ours.vnodes() => self.stats.malformed(),
+            Ok(topology) if founding::differ(topology.founding(), ours.founding()) => self.stats.malformed(),
             Ok(topology) if topology.epoch() <= ours.epoch() => self.moves.chased(),
             // Once for each time that it was asked for: a peer that sends more fills nobody's mailbox.
             Ok(_) if self.asked_topology.replace(Mono::default()) == Mono::default() => {}

@@ -73,6 +73,7 @@ impl Keeper {
     pub fn check<'a>(&'a mut self, topology: &'a Topology, trusted: Option<&'a [SocketAddr]>) -> Boxed<'a, Result<(), StartFailure>> {
         Box::pin(async move {
             let cluster = self.cluster.clone();
+            cluster.standing.lock().founding = topology.founding();
             let (io, caller, reach) = (&cluster.io, cluster.caller(), Reach::new(topology, &Members::default(), trusted));
             let others = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me);
             let others = Vec::from_iter(others.filter_map(|node| Some((node, reach.address_of(node)?))));
@@ -163,12 +164,22 @@ impl Keeper {
                     return;
                 }
             }
+            report_stranger(&cluster);
             if is_time {
                 (next_at, turn) = (cluster.io.now().plus(POSITION_EVERY), turn.wrapping_add(TOLD_AT_ONCE));
                 testify(&cluster, turn);
             }
             cluster.io.tick(LOOK_EVERY).await;
         }
+    }
+}
+
+/// A node of another founding has called this one as a member. If this one is alone, it has lost its disk and was ordered to found again.
+fn report_stranger(cluster: &Cluster) {
+    let Some(node) = cluster.standing.lock().stranger.take() else { return };
+    cluster.notice(node, "founding", || words::other_founding(&format!("that of node {node}")));
+    if cluster.topology().nodes().iter().all(|member| member.spec.id == cluster.me) {
+        cluster.end_for(StartFailure::Contradiction(words::lost_disk(cluster.me, cluster.epoch())));
     }
 }
 

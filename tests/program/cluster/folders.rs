@@ -116,6 +116,23 @@ fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_com
     assert!(cluster.refused(2, &[]).err.contains("not the newest"), "the refusal outlasts its witness");
 }
 
+#[test]
+fn a_folder_of_an_earlier_founding_of_the_same_list_gets_no_link() {
+    let mut cluster = Cluster::start();
+    cluster.client(0, Level::Quorum).put(b"key", b"old").expect("a put");
+    (0..NODES).for_each(|at| cluster.kill(at));
+    let (data, earlier) = (cluster.data(2), cluster.folder.path().join("earlier"));
+    copy(&data, &earlier);
+    (0..NODES).for_each(|at| fs::remove_dir_all(cluster.data(at)).expect("a folder can be removed"));
+    let mut cluster = cluster.found();
+    cluster.kill(2);
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&earlier, &data)).expect("the earlier one takes its place");
+    cluster.restart(2);
+    let has_said = |at: usize| cluster.node(at).said().contains("belongs to another founding");
+    assert!(becomes(PATIENCE, || has_said(0) && has_said(2)), "{}", cluster.said());
+    assert_eq!(cluster.client(0, Level::Quorum).get(b"key").expect("two nodes are a quorum"), None);
+}
+
 /// Both others have a bad block, since either may lead. It lies in the header, so it costs no key.
 #[test]
 fn a_replica_takes_no_copy_with_a_bad_block() {
