@@ -359,8 +359,9 @@ async fn open_cluster(common: &Rc<Common>, plan: &Plan, layout: &NodeStore) -> R
     if identity.node != cluster.node && !words::is_drawn_alone(identity.node) {
         return Err(StartFailure::Contradiction(format!("node-id {}: the data folder is node {}'s", cluster.node, identity.node)));
     }
-    // Until core 0 has read what is stored; nobody serves before.
-    let topology = Arc::new(cluster.founding.clone());
+    // Nobody serves until core 0 has read what is stored. It may reject what the node was told, so the ring must not begin with that.
+    let told = &cluster.founding;
+    let topology = Arc::new(if told.is_founded() { Topology::unknown(told.cluster(), told.vnodes()) } else { told.clone() });
     let io = &common.io;
     let handoff = Handoff::open(io, &layout.shard_dir(common.core()), identity, plan.memory_bytes, io.random_u64()).await?;
     Ok(Some(Rc::new(Cluster::new(common.clone(), cluster, topology, plan.memory_bytes, handoff))))

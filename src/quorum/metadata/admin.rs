@@ -278,7 +278,7 @@ impl Cluster {
             if let Some(spec) = self.ring.known_specs().into_iter().find(|spec| spec.id == self.me) {
                 match hand_on(self, &words::join_words(&spec), self.io.now().plus(HANDED_MAX)).await {
                     Ok(said) => self.node.warn(&format!("this node joins the cluster: {said}")),
-                    Err(why) => self.notice(0, "not let in", || format!("this node is not let into the self yet: {why}")),
+                    Err(why) => self.notice(0, "not let in", || format!("this node is not let into the cluster yet: {why}")),
                 }
             }
             self.io.sleep(ASK_IN_EVERY).await;

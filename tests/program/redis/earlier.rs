@@ -70,7 +70,7 @@ fn verify_names_each_wrong_count_and_one_command_mends_all() {
     assert!(client.ask("smembers set").contains("cannot be read"));
     assert_eq!(client.ask("scard sound"), ":300", "the next reply is not shifted");
     assert_eq!(node.run(&["ns", "create", "strict", "--strict"]).code, 0);
-    assert_eq!(node.run(&["call", "--namespace", "strict", "sadd", "set", "member"]).code, 0);
+    assert_eq!(run(&["call", "--port", &node.native.port().to_string(), "--namespace", "strict", "sadd", "set", "member"]).code, 0);
     let mended = run(&["database", "mend", "--port", &node.native.port().to_string()]);
     assert_eq!((mended.code, mended.out.lines().last()), (0, Some("6 collections checked, 4 mended")), "{mended:?}");
     for (key, count, len) in wrong {
