@@ -137,6 +137,11 @@ impl Conn {
         Conn::with_stage(admit, outlet, Stage::Reply)
     }
 
+    /// The link of another node, over which this core's replica answers.
+    pub fn of_peer(admit: &Rc<Admit>, outlet: (Io, Socket)) -> Conn {
+        Conn::with_stage(admit, Some(outlet), Stage::Peer)
+    }
+
     /// Stands for the caller of a job at its leader.
     pub fn of_job(admit: &Rc<Admit>) -> Conn {
         Conn::with_stage(admit, None, Stage::JobReply)
@@ -415,7 +420,7 @@ impl Conn {
             _ if self.closed.get() => 0,
             Stage::Request if is_mute => weight(&self.input),
             Stage::Call if is_deaf && self.is_client.get() && self.answers.has_waiters() => self.admit.account.cap(stage),
-            Stage::Reply if is_deaf => weight(&self.output),
+            Stage::Reply | Stage::Peer if is_deaf && stage == self.replies.stage => weight(&self.output),
             Stage::Message if is_deaf => self.shared_bytes(),
             _ => 0,
         }

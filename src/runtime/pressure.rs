@@ -113,6 +113,7 @@ pub fn verdicts(account: &Account, conns: &[&Conn], now: Mono, upload_patience: 
         (Stage::Call, account.is_contended(Stage::Call), Cut::NotReading),
         (Stage::Reply, lacks_output, Cut::NotReading),
         (Stage::Message, lacks_output, Cut::NotReading),
+        (Stage::Peer, lacks_output || account.is_contended(Stage::Peer), Cut::NotReading),
     ] {
         if is_short {
             for at in largest(conns.iter().map(|conn| conn.stalled_bytes(stage, now, upload_patience)), account.cap(stage) / STALLED_PART) {

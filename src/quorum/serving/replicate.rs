@@ -395,7 +395,7 @@ pub async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, non
 
 /// Serves a link of the node `from` until it ends.
 pub(crate) async fn serve_proven(cluster: &Rc<Cluster>, socket: Socket, from: u64, rest: Vec<u8>) {
-    let conn = Rc::new(Conn::new(&cluster.admit, Some((cluster.io.clone(), socket.clone()))));
+    let conn = Rc::new(Conn::of_peer(&cluster.admit, (cluster.io.clone(), socket.clone())));
     cluster.connections.add(&conn, &socket);
     read(cluster, &socket, &conn, from, rest).await;
     cluster.catch_up_around(from);

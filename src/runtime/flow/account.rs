@@ -47,7 +47,7 @@ fn copies(stage: Stage) -> usize {
     match stage {
         Stage::Request | Stage::Job => COPIES_MAX,
         Stage::Waiting | Stage::JobReply | Stage::Build => 2,
-        Stage::Call | Stage::Reply | Stage::Message | Stage::Fetch | Stage::Load => 1,
+        Stage::Call | Stage::Reply | Stage::Message | Stage::Fetch | Stage::Load | Stage::Peer => 1,
     }
 }
 const COPIES_MAX: usize = 4;

@@ -30,13 +30,15 @@ pub enum Stage {
     Build,
     /// Values that commands have loaded from disk, or from the replicas of a namespace.
     Load,
+    /// A replica's answers to coordinators. Their gets hold `Reply` and `Load` meanwhile, also on this core.
+    Peer,
 }
 
-/// Caps and floors count in so many parts of the limit. Each floor is one part. `Build` has only large holders, and needs none.
+/// Caps and floors count in so many parts of the limit. Each floor is one part. `Build` has only large holders, and `Peer` few, so they need none.
 const PARTS: usize = 48;
 
 impl Stage {
-    pub const ALL: [Stage; 10] = [
+    pub const ALL: [Stage; 11] = [
         Stage::Request,
         Stage::Waiting,
         Stage::Call,
@@ -47,18 +49,19 @@ impl Stage {
         Stage::Fetch,
         Stage::Build,
         Stage::Load,
+        Stage::Peer,
     ];
 
     /// Its name in metrics, the log and CLIENT LIST.
     pub fn name(self) -> &'static str {
-        ["request", "waiting", "call", "reply", "job", "job_reply", "message", "fetch", "build", "load"][self as usize]
+        ["request", "waiting", "call", "reply", "job", "job_reply", "message", "fetch", "build", "load", "peer"][self as usize]
     }
 
     /// Stages whose bytes are copied on their way get less.
     fn cap_parts(self) -> usize {
         match self {
             Stage::Reply | Stage::Message => 40,
-            Stage::Waiting | Stage::Call | Stage::Load => 16,
+            Stage::Waiting | Stage::Call | Stage::Load | Stage::Peer => 16,
             Stage::Request | Stage::Fetch => 12,
             Stage::Job | Stage::JobReply | Stage::Build => 6,
         }
@@ -118,7 +121,7 @@ impl Ledger {
     pub(super) fn new(limit: usize) -> Ledger {
         let books = Stage::ALL.map(|stage| Book {
             cap: limit / PARTS * stage.cap_parts(),
-            floor: if stage == Stage::Build { 0 } else { limit / PARTS },
+            floor: if matches!(stage, Stage::Build | Stage::Peer) { 0 } else { limit / PARTS },
             ..Book::default()
         });
         Ledger { limit, held: 0, books, balances: Vec::new(), vacant: Vec::new(), waiting: BTreeMap::new(), last_ticket: 0 }
@@ -399,7 +402,7 @@ mod tests {
                 let (holder, bytes) = (ledger.open(stage), prng.between(least, 20 * least) as usize);
                 (0..prng.between(1, 50)).for_each(|_| _ = take(&mut ledger, holder, bytes));
             }
-            for stage in Stage::ALL.into_iter().filter(|stage| *stage != Stage::Build) {
+            for stage in Stage::ALL.into_iter().filter(|stage| !matches!(stage, Stage::Build | Stage::Peer)) {
                 let polite = ledger.open(stage);
                 assert!(take(&mut ledger, polite, least as usize / 3) && !ledger.is_debtor(polite), "seed {seed}");
                 ledger.adjust(polite, least as usize / 3, 0);
