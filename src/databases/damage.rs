@@ -17,16 +17,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const AGAIN: Duration = Duration::from_millis(200);
-/// A leader says that it has no successor after so many looks.
+/// After so many looks a leader says that it has no successor, or resigns for one.
 const LOOKS_MAX: u32 = 10;
 
 pub(crate) async fn keep_mending(replica: Rc<Replica>) {
-    let (engine, name, mut looks) = (replica.engine(), replica.setup.name(), 0);
+    let (engine, name, mut looks, mut hand_overs) = (replica.engine(), replica.setup.name(), 0, 0);
     while !replica.is_over() {
         engine.damage_changed().until(|| engine.has_lost_ranges()).await;
         let others = Vec::from_iter(replica.members().all().filter(|node| *node != replica.me));
         let fit = Vec::from_iter(others.iter().copied().filter(|node| replica.lines.is_fit(*node)));
         looks = if replica.leader() == Some(replica.me) && !replica.hand_over_to_any(&fit) { LOOKS_MAX.min(looks + 1) } else { 0 };
+        // A hand-over needs a commit, and that may need a replica that waits for a copy. An election does not.
+        hand_overs = if replica.leader() == Some(replica.me) && fit.iter().any(|node| replica.is_near(*node)) { hand_overs + 1 } else { 0 };
+        if hand_overs > LOOKS_MAX {
+            return replica.end(Over::Resigned);
+        }
         // The removal of a dead node may wait for this group's majority, and that for a copy.
         let leaving = replica.setup.nodes.placement().and_then(|placement| placement.leaving);
         let silent = others.iter().find(|node| !replica.lines.is_up(**node) && Some(**node) != leaving);

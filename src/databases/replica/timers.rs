@@ -262,7 +262,7 @@ impl Replica {
     }
 
     /// Whether a node is a follower with nearly all committed entries.
-    fn is_near(&self, node: NodeId) -> bool {
+    pub(crate) fn is_near(&self, node: NodeId) -> bool {
         let group = &self.state.borrow().group;
         group.followers().any(|(follower, index)| follower == node && index + NEAR_ENTRIES >= group.commit() && index > 0)
     }

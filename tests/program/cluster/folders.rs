@@ -161,24 +161,45 @@ fn a_replica_takes_no_copy_with_a_bad_block() {
 
 #[test]
 fn a_leader_that_has_lost_keys_waits_for_the_sound_replica() {
-    let mut cluster = Cluster::start();
-    databases::leader(&cluster);
-    cluster.kill(2);
+    lose_keys_at_the_leader(Cluster::start(), &[2]);
+}
+
+/// The leader and its successor are no majority, so they can commit nothing.
+#[test]
+fn a_leader_that_has_lost_keys_gives_way_although_it_cannot_hand_over() {
+    let cluster = Cluster::plan(5, &[]).found();
+    tool_words(cluster.node(0), &["cluster", "replicas", "5"]);
+    let mut asked = cluster.client(0, Level::One);
+    assert!(becomes(PATIENCE, || is_settled(&mut asked, 5)), "{}", cluster.said());
+    lose_keys_at_the_leader(cluster, &[3, 4]);
+}
+
+/// The first node leads those that are `behind`, and finds a bad block. Then the second node returns with all keys.
+fn lose_keys_at_the_leader(mut cluster: Cluster, behind: &[usize]) {
+    let (last, others) = (behind[behind.len() - 1], 2 * behind.len());
+    answers(cluster.node(0), &[("set mark 1", "+OK"), (&format!("wait {others} 0"), &format!(":{others}"))]);
+    behind.iter().for_each(|at| cluster.kill(*at));
     databases::fill(cluster.node(0));
-    // A snapshot writes the tables. After its restart, the leader has no entries for the third replica.
+    // A snapshot writes the tables. Once `START` says so, a restart leaves the leader no entries for those that are behind.
+    let start = || fs::read(cluster.data(0).join("databases/START")).expect("a replica has that file");
+    let before = start();
     cluster.snapshot(0, "flushed");
-    [1, 0].into_iter().for_each(|at| cluster.kill(at));
+    assert!(becomes(PATIENCE, || start() != before), "{}", cluster.said());
+    (0..behind[0]).rev().for_each(|at| cluster.kill(at));
     for table in tables_of_databases(&cluster.data(0)) {
         let middle = fs::metadata(&table).expect("a table has a size").len() / 2;
         File::options().write(true).open(table).and_then(|file| file.write_all_at(&[0xA5; 8], middle)).expect("a table can be written");
     }
-    [0, 2].into_iter().for_each(|at| cluster.restart(at));
-    assert!(becomes(PATIENCE, || cluster.node(0).said().contains("need the copy of node 2")), "{}", cluster.said());
-    let said = cluster.node(2).run(&["cluster", "damage"]);
-    assert!([&said.out, &said.err].iter().any(|text| text.contains("node 3 knows of no damage")), "{said:?}");
+    [0].iter().chain(behind).for_each(|at| cluster.restart(*at));
+    assert!(becomes(PATIENCE, || cluster.node(0).said().contains("need the copy of node")), "{}", cluster.said());
+    let is_sound = |cluster: &Cluster, at: usize| {
+        let said = cluster.node(last).run(&["cluster", "damage"]);
+        [said.out, said.err].concat().contains(&format!("node {} knows of no damage", at + 1))
+    };
+    assert!(is_sound(&cluster, last), "{}", cluster.said());
     cluster.restart(1);
-    eventually(|| Some(tool_words(cluster.node(1), &["cluster", "damage"])).filter(|said| !said.contains("has lost")).ok_or("damage"));
-    databases::is_filled(cluster.node(2));
+    assert!(becomes(PATIENCE, || cluster.node(1).said().contains("node 2 leads") && is_sound(&cluster, 0)), "{}", cluster.said());
+    databases::is_filled(cluster.node(last));
 }
 
 fn tables_of_databases(data: &Path) -> Vec<PathBuf> {
