@@ -56,13 +56,16 @@ fn break_line_under_script(cluster: Directed) -> Verdict {
     let script = ["eval", WRITE_BACK, "3", &own, &shared, &far];
     cluster.call(0, None, &script)?;
     let counter = cluster.count(1, shared.clone(), MOMENT);
-    world.cut(coordinator, slow);
-    cluster.begin_call(0, words(&script));
-    world.run_for(MOMENT);
-    world.reset_connections(coordinator, broken);
-    world.run_for(Duration::from_millis(700));
-    world.heal(coordinator, slow);
-    cluster.pass(2);
+    // The line must come back before the slow host is given up, and after the client has written.
+    for cut_ms in [200, 400, 700] {
+        world.cut(coordinator, slow);
+        cluster.begin_call(0, words(&script));
+        world.run_for(MOMENT);
+        world.reset_connections(coordinator, broken);
+        world.run_for(Duration::from_millis(cut_ms));
+        world.heal(coordinator, slow);
+        cluster.pass(2);
+    }
     judge_count(&counter)
 }
 
