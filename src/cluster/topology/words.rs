@@ -381,14 +381,10 @@ pub fn is_set_back(node: u64, may_have_voted: bool) -> String {
 pub fn cannot_heal(node: u64, why: &str) -> String {
     format!(
         "It cannot fetch its data anew: {why}. Bring the newest folder back; where it is lost, start an empty folder under another id with \
-         --join and --standby, and say: ringkv cluster replace {node} NEW. Where all nodes of the cluster are set back to such copies, \
-         start each with --restored"
+         --join and --standby, and say: ringkv cluster replace {node} NEW. In a cluster of two, or if another node is lost too, give the \
+         lost ones up with ringkv cluster lost instead. Where all nodes of the cluster are set back to such copies, start each with \
+         --restored"
     )
-}
-
-/// What follows that sentence if the healing waits. Replacing either node would wait for the vnodes that both have.
-pub fn is_lost_with_another(node: u64) -> String {
-    format!("If another node is lost too, and neither folder comes back, give both up: ringkv cluster lost {node} OTHER")
 }
 
 /// Why an only founder does not begin a cluster by itself (rule I5).

@@ -110,8 +110,7 @@ impl Keeper {
             }
             if io.now() >= until {
                 let advice = words::cannot_heal(cluster.me, &obstacle);
-                let both = words::is_lost_with_another(cluster.me);
-                return StartFailure::HealsLater(format!("{found} Each start tries to heal it. {advice}. {both}"));
+                return StartFailure::HealsLater(format!("{found} Each start tries to heal it. {advice}"));
             }
             io.sleep(ERROR_PAUSE).await;
         }
