@@ -34,7 +34,7 @@ pub enum Stage {
     Peer,
 }
 
-/// Caps and floors count in so many parts of the limit. Each floor is one part. `Build` has only large holders, and `Peer` few, so they need none.
+/// Caps and floors count in so many parts of the limit. Each floor is one part. `Build` and `Peer` have few holders, and need none.
 const PARTS: usize = 48;
 
 impl Stage {
