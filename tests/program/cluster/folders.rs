@@ -248,9 +248,12 @@ fn replicas_become_equal_again_after_a_folder_has_voted_without_a_witness() {
 fn an_only_founder_begins_a_cluster_once_for_each_order() {
     let mut cluster = Cluster::plan(1, &[]).found();
     cluster.kill(0);
-    assert!(!cluster.data(0).join("FOUND").exists());
+    let order = cluster.data(0).join("FOUND");
+    assert!(!order.exists());
+    fs::write(&order, "").expect("an order that the next start does not need");
     cluster.restart(0);
     cluster.kill(0);
+    assert!(!order.exists());
     fs::remove_dir_all(cluster.data(0)).expect("its disk is lost");
     for _ in 0..2 {
         let ended = cluster.refused(0, &[]);
