@@ -36,12 +36,12 @@ def founded(count: int, *flags: object, program: Sequence[str] = (), racks: str 
 
 
 def merged(*nodes: Node, pause_s: float = 3) -> int:
-    """Waits until merges have ended: the nodes write nothing more. Returns the bytes that they have written."""
+    """Waits until merges have ended: each node writes no more than an idle one does. Returns the bytes that they have written."""
     written_bytes = Several(nodes).written_bytes
     for _ in range(round(600 / pause_s)):
         before = written_bytes()
         time.sleep(pause_s)
-        if (written := written_bytes()) - before < MIB:
+        if (written := written_bytes()) - before < MIB * len(nodes):
             return written
     note("merges still run after ten minutes")
     return written
