@@ -188,6 +188,7 @@ impl Session {
         self.dispatcher.responder.deliver_published().await;
         self.redis.profiler.settle(&self.client.meter);
         self.dispatcher.responder.output.give();
+        self.dispatcher.responder.arrived = None;
         self.redis.common.io.expect_value(reader.unfinished());
         self.client.room().await;
         if !self.is_input_free(reader) {
@@ -206,10 +207,12 @@ impl Session {
                 self.redis.figures.add(Count::BytesIn, bytes.len() as u64);
                 reader.feed(&self.client.commands_of(&bytes));
             }
-            if let Some(arrived) = self.dispatcher.responder.arrived.take() {
-                self.redis.figures.add(Count::BytesIn, arrived.bytes.len() as u64);
-                reader.feed(&arrived.bytes);
-                self.read_ahead = Some(arrived.lease);
+            if let Some(arrived) = &mut self.dispatcher.responder.arrived {
+                let bytes = arrived.pass_on();
+                if !bytes.is_empty() {
+                    self.redis.figures.add(Count::BytesIn, bytes.len() as u64);
+                    reader.feed(&bytes);
+                }
             }
         }
     }

@@ -27,19 +27,27 @@ const ARRIVED_STEP_BYTES: usize = 64 * 1024;
 
 /// Input behind a streamed reply. Many clients write a whole pipeline before they read. So they would wait for the node, and it for them.
 pub(crate) struct Arrived {
-    pub bytes: Vec<u8>,
+    bytes: Vec<u8>,
+    /// What the reader has got of earlier replies. It counts until all requests have run, since each of them may be streamed too.
+    passed_bytes: usize,
     /// The bytes take the place of a reply that the client has not read, so they pay as one.
-    pub lease: Lease,
+    lease: Lease,
 }
 
 impl Arrived {
+    pub(super) fn pass_on(&mut self) -> Vec<u8> {
+        self.passed_bytes += self.bytes.len();
+        std::mem::take(&mut self.bytes)
+    }
+
     /// Takes input while there is room for it, and never returns. It is safe to cancel.
     async fn take_in(&mut self, account: &Account, conn: &Conn) -> Done {
-        while !conn.take_in(&mut self.bytes, self.lease.bytes()).await
-            && self.bytes.len() < account.command_bytes()
-            && account.fits(Stage::Reply, self.bytes.len() / 8 + ARRIVED_STEP_BYTES)
-        {
-            self.lease.resize(self.bytes.len() + ARRIVED_STEP_BYTES);
+        while !conn.take_in(&mut self.bytes, self.lease.bytes().saturating_sub(self.passed_bytes)).await {
+            let held = self.passed_bytes + self.bytes.len();
+            if held >= account.command_bytes() || !account.fits(Stage::Reply, held / 8 + ARRIVED_STEP_BYTES) {
+                break;
+            }
+            self.lease.resize(held + ARRIVED_STEP_BYTES);
         }
         std::future::pending().await
     }
@@ -49,7 +57,7 @@ impl Responder {
     /// `send` for a piece of a reply. The client's next requests are received meanwhile.
     async fn send_piece(&mut self, piece: Vec<u8>) -> Done {
         let (account, conn) = (Rc::clone(&self.redis.common.admit.account), self.client.conn.clone());
-        let fresh = || Box::new(Arrived { bytes: Vec::new(), lease: account.charge(Stage::Reply, 0) });
+        let fresh = || Box::new(Arrived { bytes: Vec::new(), passed_bytes: 0, lease: account.charge(Stage::Reply, 0) });
         let mut arrived = self.arrived.take().unwrap_or_else(fresh);
         let (Either::One(sent) | Either::Other(sent)) = either(send(self, piece), arrived.take_in(&account, &conn)).await;
         self.arrived = Some(arrived);
