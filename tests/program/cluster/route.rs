@@ -150,8 +150,12 @@ fn after_readonly_a_node_answers_from_its_own_replicas_also_when_it_is_alone() {
     // The data is in tables from here on.
     cluster.snapshot(0, "flushed");
     answers(cluster.node(0), &[("ping", "+PONG")]);
-    let slots = Typed::connect(cluster.node(0).slots).ask("cluster slots");
-    assert!(slots.split("127.0.0.1 ").skip(1).map(|rest| rest.split(' ').next()).collect::<BTreeSet<_>>().len() > NODES, "{slots:.300}");
+    // After elections one node may lead all partitions, until it hands them back.
+    eventually(|| {
+        let slots = Typed::connect(cluster.node(0).slots).ask("cluster slots");
+        let ports: BTreeSet<_> = slots.split("127.0.0.1 ").skip(1).map(|rest| rest.split(' ').next()).collect();
+        if ports.len() > NODES { Ok(()) } else { Err(slots.clone()) }
+    });
     (1..NODES).for_each(|at| cluster.kill(at));
     for (line, wanted) in reads.iter().zip(wanted) {
         assert_eq!(eventually(|| Some(reader.ask(line)).filter(|got| !is_refusal(got)).ok_or(line)), wanted, "{line}");
