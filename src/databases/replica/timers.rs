@@ -37,6 +37,8 @@ const CAMPAIGN_MS: u64 = 100;
 const CAMPAIGN_MS_MAX: u64 = 1000;
 /// A replica that has stuttered, or whose disk is full or doubtful, stands this much later. So another one wins if it can.
 const SICK_CAMPAIGN_MS: u64 = 3 * CAMPAIGN_MS;
+/// A replica whose clock is wrong stands this much later. It cannot serve, but it may have a log without which no other one can win.
+const SKEWED_CAMPAIGN_MS: u64 = 2 * CAMPAIGN_MS_MAX + SICK_CAMPAIGN_MS;
 /// A leader that hears from no majority for this long resigns. If it has no connections to a majority, it waits only for `GRANTED`.
 const ALONE_MAX: Duration = Duration::from_secs(3);
 /// A leader that resigns waits at most this long for a successor.
@@ -63,6 +65,8 @@ pub(super) struct Timers {
     is_alone: Cell<bool>,
     /// Since when the node that should lead has been fit to.
     fit_since: Cell<Option<Mono>>,
+    /// Since when a follower has had the log of a leader that cannot begin to serve.
+    near_since: Cell<Option<Mono>>,
     /// The follower that has loaded its caches for a hand-over.
     warmed: Cell<Option<NodeId>>,
     /// When the last leader's lease request arrived, and the wall clock that it carried.
@@ -225,11 +229,19 @@ impl Replica {
         if self.members().agree(|node| self.lines.is_blocked(node) && self.disk_of(node) == Disk::Well) {
             return Some("the other nodes cannot open new connections to it; check its firewall and its certificate".to_owned());
         }
-        self.setup.host.clock_trouble().or_else(|| {
+        self.setup.host.clock_trouble().filter(|_| self.is_serving.get() || self.has_passed_log_on()).or_else(|| {
             let trouble = self.disk_reason_to_resign(|node| self.has_heard(node, 2 * ASK_EVERY))?;
             self.watch.has_given_up.set(true);
             Some(format!("its disk {trouble}"))
         })
+    }
+
+    /// Whether a successor has the log. An unfit one counts only after a while, so nodes whose clocks all differ take turns slowly.
+    fn has_passed_log_on(&self) -> bool {
+        let (now, successor) = (self.io.now(), self.successor().filter(|node| self.is_near(*node)));
+        self.timers.near_since.set(successor.map(|_| self.timers.near_since.get().unwrap_or(now)));
+        successor.is_some_and(|node| self.lines.is_fit(node))
+            || self.timers.near_since.get().is_some_and(|since| now.since(since) >= HAND_BACK_AFTER)
     }
 
     /// Sends the lease requests and heartbeats that are due, unless the last request is unanswered.
@@ -343,7 +355,7 @@ impl Replica {
         let last = self.state.borrow().group.last();
         let disk = self.disk();
         let is_log_fit = self.may_vote_for(last) && last >= self.begun.dropped && !self.may_have_forked() && !self.has_diverged();
-        if !self.is_free() || !is_log_fit || self.setup.host.clock_trouble().is_some() || disk >= Disk::Slow {
+        if !self.is_free() || !is_log_fit || disk >= Disk::Slow {
             led_term.set(None);
             return campaign_at.set(None);
         }
@@ -353,6 +365,7 @@ impl Replica {
         if is_due || campaign_at.get().is_none() {
             let is_fit = disk == Disk::Well && !self.setup.host.steadiness().is_on_probation && !self.needs_copy();
             let delay_ms = if is_fit { 0 } else { SICK_CAMPAIGN_MS };
+            let delay_ms = self.setup.host.clock_trouble().map_or(delay_ms, |_| SKEWED_CAMPAIGN_MS);
             campaign_at.set(Some(now.plus(Duration::from_millis(delay_ms + pause_ms + self.io.random_u64() % pause_ms))));
         }
         if is_due {

@@ -75,6 +75,41 @@ fn a_node_whose_clock_is_far_off_says_so_at_once() {
     run.world.end();
 }
 
+/// Node 3 founds the databases, so at first no other node has a log.
+#[test]
+fn a_founder_whose_clock_is_off_passes_its_log_on() {
+    for (seed, off_ms) in [(1, -2_000), (2, 2_000), (3, -2_000)] {
+        let mut run = Run::new(&Setup::of(seed, None));
+        run.nodes[2].machine.set_clock_off(off_ms);
+        let watcher = run.sites[0].1.clone();
+        watch(&watcher);
+        run.pass(8_000).unwrap();
+        assert!(watcher.leader().is_some_and(|leader| leader.node != 3), "{:#?}", run.history.timeline.borrow());
+        let written = ask_once(&watcher, "incr a\r\n".to_owned());
+        run.pass(1_000).unwrap();
+        assert_eq!(written.take_result(), Some(Some(b":1\r\n".to_vec())));
+        run.world.end();
+    }
+}
+
+#[test]
+fn a_node_whose_clock_is_off_passes_on_a_write_that_the_only_other_node_lacks() {
+    let (mut run, leader) = led();
+    let (watcher, leader) = (run.sites[0].1.clone(), leader as usize - 1);
+    let (skewed, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+    run.nodes[behind].fall(false);
+    let first = ask_once(&watcher, "incr a\r\n".to_owned());
+    run.wait("two nodes take no write", |_| first.is_done()).unwrap();
+    run.nodes[skewed].machine.set_clock_off(2_000);
+    run.nodes[leader].fall(false);
+    run.nodes[behind].is_wanted = true;
+    run.pass(8_000).unwrap();
+    let second = ask_once(&watcher, "incr a\r\n".to_owned());
+    run.pass(1_000).unwrap();
+    assert_eq!(second.take_result(), Some(Some(b":2\r\n".to_vec())));
+    run.world.end();
+}
+
 /// Sends a request over a new connection. The task ends with the reply, unless the connection ends first.
 pub(super) fn ask_once(watcher: &Rc<LeaderWatcher>, request: String) -> Task<Option<Vec<u8>>> {
     let io = watcher.io.clone();
