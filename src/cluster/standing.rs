@@ -216,6 +216,10 @@ pub struct Standing {
     /// The nodes whose check this life has passed, and whether those were all members at the last write.
     checked_by: BTreeSet<u64>,
     is_checked_by_all: bool,
+    /// The folder began empty in this life, or all members have checked it once.
+    is_whole: bool,
+    /// At the last write, the node had other members.
+    has_witnesses: bool,
     /// As `Topology::founding` gives it. The node sets it whenever it has a topology.
     pub founding: u64,
     /// The last node that has failed `shares_founding`. The node takes it, and reports it.
@@ -239,7 +243,7 @@ impl Standing {
             record.chain.pop_front();
         }
         record.chain.push_back(Moment { position: record.position, name: start.name });
-        Standing { node: start.node, planted: start.planted, record, ..Standing::default() }
+        Standing { node: start.node, planted: start.planted, record, is_whole: start.is_empty, ..Standing::default() }
     }
 
     /// Once this is set, the node must end, and never serves from this folder again.
@@ -250,6 +254,11 @@ impl Standing {
     /// Whether the node has voted with others, and a member has yet to check its folder.
     pub fn votes_unchecked(&self) -> bool {
         self.record.served == Served::WithPeers
+    }
+
+    /// The name of this life, while a member that has yet to check the folder may know a later life.
+    pub fn doubted_life(&self) -> Option<u64> {
+        self.record.chain.back().filter(|_| self.has_witnesses && !self.is_whole).map(|life| life.name)
     }
 
     /// Whether a later start would know from this record that the node may have voted unchecked.
@@ -272,8 +281,9 @@ impl Standing {
             self.checked_by.retain(|node| members.contains(node));
         }
         let mut witnesses = members.iter().filter(|node| **node != self.node).peekable();
-        self.is_checked_by_all =
-            !self.record.is_refused && witnesses.peek().is_some() && witnesses.all(|node| self.checked_by.contains(node));
+        self.has_witnesses = witnesses.peek().is_some();
+        self.is_checked_by_all = !self.record.is_refused && self.has_witnesses && witnesses.all(|node| self.checked_by.contains(node));
+        self.is_whole |= self.is_checked_by_all;
         self.record.served = if self.is_checked_by_all { Served::Never } else { self.record.served.max(self.served) };
         let others = &mut self.record.others;
         if others.len() > FOLDERS_MAX {

@@ -129,10 +129,12 @@ impl Merging {
         let version = if may_write { self.stamp(key.namespace) } else { Version::ZERO };
         // Nodes of two regions may have the same id, and so may the node whose shares a restore brings.
         let apart = namespace.ties.as_ref().map_or(0, |ties| ties.own.id ^ u64::from(key.namespace).rotate_left(32));
+        // A folder that was set back lacks the newest shares of its usual name, and would replace them (C2).
+        let life = self.cluster.as_ref().filter(|_| may_write).and_then(|cluster| cluster.standing.lock().doubted_life()).unwrap_or(0);
         let writer = Writer {
             key: key.key,
             realm: namespace.realm(),
-            replica: hash64_seeded(&(self.node.node_id ^ apart).to_le_bytes(), open.tenure.incarnation),
+            replica: hash64_seeded(&(self.node.node_id ^ apart ^ life).to_le_bytes(), open.tenure.incarnation),
             version,
             now_ms,
             default_ttl_ms: namespace.default_ttl_ms,

@@ -245,6 +245,30 @@ fn replicas_become_equal_again_after_a_folder_has_voted_without_a_witness() {
 }
 
 #[test]
+fn a_counter_keeps_both_histories_of_a_folder_that_has_voted_without_a_witness() {
+    let mut cluster = Cluster::start();
+    tool_words(cluster.node(0), &["namespace", "create", "likes", "--on-conflict", "crdt", "--default-level", "quorum"]);
+    let count = |cluster: &Cluster, at: usize, by| {
+        let mut client = cluster.node(at).client_of("likes");
+        eventually(|| client.types().get(b"count"));
+        client.types().incr(b"count", by).expect("two nodes run")
+    };
+    (0..NODES).for_each(|at| _ = count(&cluster, at, 0));
+    [2, 1].into_iter().for_each(|at| cluster.kill(at));
+    let (data, older) = (cluster.data(1), cluster.folder.path().join("older"));
+    copy(&data, &older);
+    cluster.restart(1);
+    count(&cluster, 1, 10);
+    [1, 0].into_iter().for_each(|at| cluster.kill(at));
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
+    [2, 1].into_iter().for_each(|at| cluster.restart(at));
+    assert_eq!(count(&cluster, 1, 100), 100);
+    cluster.kill(1);
+    cluster.restart(0);
+    assert_eq!(count(&cluster, 0, 0), 110);
+}
+
+#[test]
 fn an_only_founder_begins_a_cluster_once_for_each_order() {
     let mut cluster = Cluster::plan(1, &[]).found();
     cluster.kill(0);
