@@ -626,8 +626,12 @@ pub(crate) fn handle_move(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head
         MoveMessage::Decide(ask) if cluster.core() == 0 => answer_proposer(cluster, ticket, head, ask),
         MoveMessage::AskMarks(parts) => {
             let (topology, namespaces) = (cluster.topology(), cluster.namespaces());
+            // A new owner needs to hear nothing of a namespace that has neither cells nor marks here (O4).
+            let (engine, marked) = (&cluster.engine, cluster.engine.namespaces_with_marks());
+            let has_any = |id| engine.has_namespace(id) || marked.contains(&id) || engine.has_lost_ranges();
+            let rows = Vec::from_iter(namespaces.rows().iter().filter(|row| has_any(row.id)));
             let told = parts.into_iter().filter(|part| is_old_owner(cluster, &topology, *part)).map(|part| {
-                let of_part = namespaces.rows().iter().filter(|row| cluster.ring.rf(row.id) == usize::from(part.rf));
+                let of_part = rows.iter().filter(|row| cluster.ring.rf(row.id) == usize::from(part.rf));
                 let marks = of_part.map(|row| {
                     let VnodeMarks { fence, floor } = cluster.engine.marks(row.id, part.of.vnode);
                     let has_lost = cluster.engine.has_lost_in(row.id, part.of.vnode);

@@ -15,6 +15,7 @@ pub(crate) mod forgetting;
 pub(crate) mod handoff;
 pub(crate) mod hashing;
 pub mod hints;
+mod in_use;
 pub(crate) mod mend;
 mod page_pace;
 pub(crate) mod trees;
@@ -50,6 +51,7 @@ use ringkv_wire::peer::{Head, Refusal, encode_repair};
 use ringkv_wire::peer_repair::RepairMessage;
 use std::cell::Cell;
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
@@ -91,8 +93,11 @@ impl Cluster {
     pub(crate) fn set_repair_pairs_of(&self, ids: RangeInclusive<NamespaceId>) {
         let (core, cores, namespaces) = (self.core(), self.node.cores, self.namespaces());
         let topology = self.topology();
-        let (mut trees, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
-        for namespace in namespaces.rows().iter().map(|row| row.id).filter(|id| ids.contains(id) && !self.is_strict(*id)) {
+        let (mut trees, mut pairs, mut all, mut first) = (Vec::new(), Vec::new(), Vec::new(), BTreeMap::new());
+        self.repair.in_use.borrow_mut().retain(|id| namespaces.get(*id).is_some());
+        for row in namespaces.rows().iter().filter(|row| ids.contains(&row.id) && !self.is_strict(row.id) && self.is_in_use(row)) {
+            let namespace = row.id;
+            self.repair.in_use.borrow_mut().insert(namespace);
             for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cores) == core) {
                 let nodes = self.ring.party(namespace, vnode);
                 if !nodes.contains(&self.me) || !self.moves.is_open(vnode, self.ring.rf(namespace)) {
@@ -105,14 +110,21 @@ impl Cluster {
                 }
                 // A future owner fetches the vnode by itself (M2). A second comparison would copy it twice.
                 let are_owners = |peer| [self.me, peer].iter().all(|node| topology.owns(*node, vnode, self.ring.rf(namespace)));
-                let ours = nodes.into_iter().filter(|peer| *peer != self.me && begins(self.me, *peer, vnode) && are_owners(*peer));
-                pairs.extend(ours.map(|peer| Pair { namespace, vnode, peer }));
+                for peer in nodes.into_iter().filter(|peer| *peer != self.me && are_owners(*peer)) {
+                    let pair = Pair { namespace, vnode, peer };
+                    pairs.extend(begins(self.me, peer, vnode).then_some(pair));
+                    if !Cluster::is_always_in_use(row) {
+                        first.entry((namespace, peer, self.ring.core_of_vnode(peer, vnode))).or_insert(pair);
+                    }
+                }
             }
         }
         self.sinks.set_lanes(&ids);
         self.forget.set_pairs(&ids, &all);
         self.repair.trees.set_pairs(&self.engine, &ids, trees);
-        self.repair.plan.borrow_mut().set_pairs(self.io.now(), &ids, pairs);
+        let mut plan = self.repair.plan.borrow_mut();
+        plan.set_pairs(self.io.now(), &ids, pairs.into_iter().chain(first.values().copied()));
+        plan.set_first(&ids, first.into_values());
     }
 }
 
@@ -134,9 +146,10 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
     drop(cluster.io.spawn(Class::Background, async move { compare_all(&ours).await }));
 }
 
-/// Tells the node how far this core's repair is behind, and the rate of the scrub.
+/// Follows the namespaces in use. Tells the node how far this core's repair is behind, and the rate of the scrub.
 async fn keep_reporting(cluster: Rc<Cluster>) {
     while !cluster.is_ending() {
+        cluster.use_written_namespaces();
         let arrears = cluster.repair.plan.borrow().arrears(cluster.io.now(), |node| cluster.is_alive(node));
         cluster.node.health().publish_arrears(cluster.core(), arrears);
         cluster.node.care().inspect(|care| care.set_scrub_rate(cluster.topology().rate(Work::Scrub) as u64));
@@ -207,6 +220,7 @@ pub(crate) struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     /// None: the topology has just changed, or the vnode must be mended first.
     pub(crate) fn new(cluster: &'a Rc<Cluster>, pair: Pair) -> Option<Comparison<'a>> {
+        cluster.begin_using(pair.namespace);
         let topology = cluster.topology();
         let core = cluster.ring.core_of_vnode(pair.peer, pair.vnode).filter(|_| !cluster.engine.has_lost_in(pair.namespace, pair.vnode))?;
         let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
@@ -365,6 +379,7 @@ pub(crate) fn handle_repair(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, he
     if head.epoch > topology.epoch() {
         cluster.fetch_topology(from);
     }
+    cluster.begin_using(scope.namespace);
     let is_epoch = scope.vnode < topology.vnodes() && scope.epoch == topology.epoch_of(scope.vnode);
     let is_fenced = session.is_none_or(|session| {
         cluster.forget.serves(&cluster.engine, &scope, session) && cluster.sinks.fits_ties((scope.namespace, scope.vnode), session.up_to)

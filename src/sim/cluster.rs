@@ -49,6 +49,8 @@ mod hardships;
 #[cfg(test)]
 mod harm_tests;
 #[cfg(test)]
+mod in_use_tests;
+#[cfg(test)]
 mod link_tests;
 pub(crate) mod losses;
 mod lost_founder;

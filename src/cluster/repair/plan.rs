@@ -69,6 +69,8 @@ pub struct RepairPlan {
     pairs: BTreeMap<Pair, Known>,
     /// What is left of the round, the next one last.
     round: Vec<Pair>,
+    /// See `set_first`.
+    first: BTreeSet<Pair>,
     away: Map<u64, Away>,
     rounds: u64,
     /// The peers whose pairs are all marked as owed.
@@ -88,6 +90,7 @@ impl RepairPlan {
             prng: Prng::new(seed),
             pairs: BTreeMap::new(),
             round: Vec::new(),
+            first: BTreeSet::new(),
             away: Map::with_hasher(Seeded(seed)),
             rounds: 0,
             missed: BTreeSet::new(),
@@ -105,6 +108,27 @@ impl RepairPlan {
         self.round.retain(|pair| !namespaces.contains(&pair.namespace) || self.pairs.contains_key(pair));
         self.away.retain(|peer, _| self.pairs.keys().any(|pair| pair.peer == *peer));
         self.missed.clear();
+    }
+
+    /// Of some namespaces, the pairs that come before all others when they are new, and whenever their peer is back.
+    pub fn set_first(&mut self, namespaces: &RangeInclusive<NamespaceId>, pairs: impl IntoIterator<Item = Pair>) {
+        let before = BTreeSet::from_iter(self.first.extract_if(.., |pair| namespaces.contains(&pair.namespace)));
+        self.first.extend(pairs);
+        self.bring_forward(|pair| namespaces.contains(&pair.namespace) && !before.contains(pair));
+    }
+
+    fn bring_forward(&mut self, is_meant: impl Fn(&Pair) -> bool) {
+        if self.first.iter().any(&is_meant) {
+            self.round.retain(|pair| !is_meant(pair) || !self.first.contains(pair));
+            self.round.extend(self.first.iter().filter(|pair| is_meant(pair)));
+        }
+    }
+
+    /// A namespace has come into the plan. If this node still catches up after its return, it may have missed writes there too.
+    pub fn add_to_unseen(&mut self, namespace: NamespaceId) {
+        if self.pairs.values().any(|known| known.is_unseen) {
+            self.pairs.iter_mut().filter(|(pair, _)| pair.namespace == namespace).for_each(|(_, known)| known.is_unseen = true);
+        }
     }
 
     /// This node was away, and may have missed writes.
@@ -187,6 +211,7 @@ impl RepairPlan {
     /// The peer can be reached again: no need to wait until its pause is over.
     pub fn is_back(&mut self, peer: u64) {
         self.away.remove(&peer);
+        self.bring_forward(|pair| pair.peer == peer);
     }
 
     /// The same of all: what they refused, they may take now.
@@ -225,6 +250,24 @@ mod tests {
             assert_eq!(round, pairs());
         }
         assert!((0..9).all(|vnode| begins(1, 2, vnode) != begins(2, 1, vnode)));
+    }
+
+    #[test]
+    fn first_pairs_come_at_once_and_when_their_peer_is_back() {
+        let (mut plan, first) = (RepairPlan::new(1), [2, 3].map(|peer| Pair { namespace: 2, vnode: 0, peer }));
+        let next = |plan: &mut RepairPlan| plan.next(Mono(0)).unwrap().0;
+        plan.set_pairs(Mono(0), &(1..=1), pairs());
+        plan.has_returned();
+        next(&mut plan);
+        for _ in 0..2 {
+            plan.set_pairs(Mono(0), &(2..=2), first);
+            plan.set_first(&(2..=2), first);
+        }
+        assert_eq!([next(&mut plan), next(&mut plan)], [first[1], first[0]]);
+        (0..2).for_each(|_| plan.is_back(2));
+        assert_eq!((next(&mut plan), plan.round.len()), (first[0], 39));
+        plan.add_to_unseen(2);
+        assert_eq!(plan.arrears(Mono(0), |_| true).unseen, 42);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use ringkv_base::record::{Body, NamespaceId, Record, Version};
 use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_io::Boxed;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// fence ≥ floor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -118,6 +118,12 @@ impl Engine {
         let is_expired = has_deadline && held.is_expired(self.core.io.wall_ms());
         let is_dead = is_expired || matches!(held.body, Body::Tombstone | Body::Silent);
         is_dead && may_forget(held, self.marks(namespace, vnode).floor, self.core.remnant_floor(namespace, vnode))
+    }
+
+    /// The namespaces in which any vnode has a fence or a floor.
+    pub fn namespaces_with_marks(&self) -> BTreeSet<NamespaceId> {
+        let state = self.core.tables.manifest().state();
+        state.vnodes.iter().filter(|(.., record)| record.fence.max(record.floor) > Version::ZERO).map(|(namespace, ..)| namespace).collect()
     }
 
     /// The highest fence of any vnode: above it nothing is refused.

@@ -326,6 +326,7 @@ pub(crate) fn handle_forget(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, he
     if !cluster.admit.begin() {
         return cluster.refuse_peer(&ticket, peer::Refusal::Overloaded);
     }
+    cluster.begin_using(message.scope.namespace);
     let ours = cluster.clone();
     drop(cluster.io.spawn(Class::Background, async move {
         let answer = async { unless_undrained(&ours, take_part(&ours, &message).await?).await };

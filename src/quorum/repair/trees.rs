@@ -3,6 +3,7 @@
 use crate::repair::hashing::Trees;
 use crate::repair::page_pace::PagePace;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge};
+use ringkv_base::record::NamespaceId;
 use ringkv_cluster::repair::catch_up::Backlog;
 use ringkv_cluster::repair::plan::RepairPlan;
 use ringkv_runtime::flow::budget::{Budget, Reservation};
@@ -56,6 +57,8 @@ impl CatchUp {
 /// One core's.
 pub struct Repair {
     pub trees: Rc<Trees>,
+    /// The namespaces that have trees and pairs. See `in_use`.
+    pub(super) in_use: RefCell<BTreeSet<NamespaceId>>,
     pub(crate) plan: RefCell<RepairPlan>,
     pub(crate) catch_up: CatchUp,
     pub(crate) pages: PagePace,
@@ -77,6 +80,7 @@ impl Repair {
     pub fn new(trees_seed: u64, vnodes: u32, seed: u64, bytes_max: usize) -> Repair {
         Repair {
             trees: Rc::new(Trees::new(trees_seed, vnodes, bytes_max)),
+            in_use: RefCell::default(),
             plan: RefCell::new(RepairPlan::new(seed)),
             catch_up: CatchUp::default(),
             pages: PagePace::default(),
