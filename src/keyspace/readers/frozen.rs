@@ -23,8 +23,8 @@ use std::rc::Rc;
 
 /// A page keeps the values of its keys up to this many bytes. Further values are read one by one.
 const PAGE_BYTES_MAX: usize = 2 << 20;
-/// Nodes and long strings are dropped from memory once they take this many bytes.
-const LOADED_BYTES_MAX: usize = 2 << 20;
+/// Nodes and long strings are dropped from memory once they take this many bytes. One more load may add as many.
+pub(super) const LOADED_BYTES_MAX: usize = 512 * 1024;
 /// What a loaded value takes beside its bytes.
 const VALUE_BYTES: usize = 128;
 /// Reads that are under way together.

@@ -6,7 +6,8 @@
 use crate::database::DatabasePart;
 use crate::execution::program::{Portion, Work};
 use crate::execution::run::storage_error;
-use crate::readers::frozen::FrozenDatabase;
+use crate::readers::frozen::{FrozenDatabase, LOADED_BYTES_MAX};
+use crate::readers::moment::PIECE_BYTES;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::outlet::Outlet;
 use ringkv_command::db::stress::{self, Size};
@@ -17,10 +18,15 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
-/// A stream holds about 1 / this of `Account::command_bytes`, beside its memtables: loaded values, and pieces on their way.
-const HELD_PART: usize = 4;
-const HELD_BYTES_MAX: usize = 6 << 20;
+/// What a stream holds beside its memtables: loaded values, and pieces on their way. Its connection pays for the pieces that it has.
+const HELD_BYTES: usize = 2 * LOADED_BYTES_MAX + 2 * PIECE_BYTES;
+/// A snapshot with larger memtables is worth a flush. It would keep them for as long as its client reads.
+const MEMTABLE_BYTES_USUAL: usize = 2 << 20;
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+/// Streams last long, so they leave 1 / this of the memory for replies to others.
+const SPARED_PART: usize = 8;
 
 /// `StreamedRead::send` leaves out this end of the reply. It is sent as replies usually are, so that the command ends as usual.
 pub const REPLY_END: &[u8] = b"\r\n";
@@ -48,12 +54,24 @@ impl StreamedRead {
     pub fn begin(database: &Rc<DatabasePart>, command: &Portion, is_resp3: bool) -> Option<StreamedRead> {
         assert!(!database.turns.admits(true), "no commit of this database is under way");
         let (account, engine, mut is_own) = (&database.shared.common.admit.account, database.engine(), true);
-        let lease = account.try_reserve(Stage::Reply, HELD_BYTES_MAX.min(account.command_bytes() / HELD_PART))?;
+        let lease = account.try_reserve(Stage::Reply, HELD_BYTES + account.cap(Stage::Reply) / SPARED_PART)?;
         command.steps().for_each(|step| step.for_each_key(|key| is_own &= database.owns(key)));
         let frozen = is_own.then(|| engine.freeze_for_reads())??;
-        lease.resize(lease.bytes() + frozen.memory_bytes());
+        lease.resize(HELD_BYTES + frozen.memory_bytes());
         let (now_ms, receipt) = (database.io().wall_ms(), Receipt::of_all(engine));
         Some(StreamedRead { database: database.clone(), command: command.clone(), is_resp3, frozen, now_ms, receipt, _lease: lease })
+    }
+
+    /// Whether the caller should call `flush_instead`, and begin again (rule O6).
+    pub fn holds_large_memtables(&self) -> bool {
+        self.frozen.memory_bytes() > MEMTABLE_BYTES_USUAL
+    }
+
+    /// Gives up the snapshot, and flushes the memtables. A full or slow disk must not prevent the read, so it may leave them.
+    pub async fn flush_instead(self) {
+        let database = self.database.clone();
+        drop(self);
+        drop(database.io().within(FLUSH_MAX, database.engine().flush()).await);
     }
 
     /// Returns the length of the reply, once all that it shows is durable. It stops early if `is_wanted` says false.

@@ -201,7 +201,8 @@ impl<'a> CommandRunner<'a> {
             let ran = 'ran: {
                 let mut route = if self.database.is_spread() { self.route(steps) } else { Route::Here };
                 if route == Route::Here {
-                    let (database, mut task) = (self.database.clone(), StepsTask { runner: self, steps, is_lost, gate: &gate, is_alone });
+                    let database = self.database.clone();
+                    let mut task = StepsTask { runner: self, steps, is_lost, gate: &gate, is_alone, has_flushed: false };
                     match database.run_task(&mut task, Rules { is_alone, ..Rules::new(writes) }).await? {
                         Ended::Done(done) => break 'ran done,
                         Ended::NoRoom(bytes) => break 'ran Err(SessionError::NoRoom(bytes)),
@@ -278,6 +279,8 @@ struct StepsTask<'a, 'r> {
     is_lost: &'a dyn Fn() -> bool,
     gate: &'a Gate,
     is_alone: bool,
+    /// It has flushed the memtables for its streamed reply. That happens once, because writes may fill them again.
+    has_flushed: bool,
 }
 
 impl Task for StepsTask<'_, '_> {
@@ -303,7 +306,7 @@ impl Task for StepsTask<'_, '_> {
     }
 
     async fn run_long(&mut self) -> Result<Self::Done, RunError> {
-        let StepsTask { runner, steps, is_lost, gate, is_alone } = self;
+        let StepsTask { runner, steps, is_lost, gate, is_alone, has_flushed } = self;
         runner.output.give();
         let (database, is_resp3, is_swapped) = (runner.database.clone(), runner.client.about.borrow().is_resp3, Cell::new(false));
         // Called once other writers are kept out.
@@ -334,6 +337,10 @@ impl Task for StepsTask<'_, '_> {
         let ran = runner.redis.tracking.track_slices(&runner.client, &database, pin!(run)).await;
         if let Some(read) = stream.take() {
             gate.lease.take();
+            if read.holds_large_memtables() && !std::mem::replace(has_flushed, true) {
+                read.flush_instead().await;
+                return Box::pin(self.run_long()).await;
+            }
             if let Some(at) = runner.stream(read).await {
                 return Ok(Ok(Some(at)));
             }

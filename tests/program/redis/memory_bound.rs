@@ -57,6 +57,27 @@ fn a_client_may_write_a_long_pipeline_before_it_reads_a_streamed_reply() {
 
 #[test]
 #[ignore = "full tier"]
+fn many_replies_are_streamed_at_once_beside_writes_and_other_reads() {
+    let node = Node::fresh(&FLAGS);
+    let (mut client, value) = (Typed::connect(node.redis), "0123456789".repeat(70_000));
+    assert_eq!(client.ask(&set_long("key", "0123456789", 70_000)), ":1");
+    let downloads = Vec::from_iter((0..10).map(|_| {
+        (0..8).for_each(|at| assert_eq!(client.ask(&set_long(&format!("written{at}"), "0123456789", 70_000)), ":1"));
+        let mut download = Typed::connect(node.redis);
+        download.send(&format!("mget{}", " key".repeat(60)));
+        assert_eq!((&mut download.reader).lines().next().unwrap().unwrap(), "*60");
+        assert!(client.ask("get key") == value);
+        download
+    }));
+    for mut download in downloads {
+        assert!((0..60).all(|_| download.answer() == value));
+    }
+    assert!(peak_bytes(&node) < BOUND_BYTES, "{}", peak_bytes(&node));
+    assert!(becomes(PATIENCE, || node.metric("ringkv_replies_streamed_total") == 10.0));
+}
+
+#[test]
+#[ignore = "full tier"]
 fn a_script_above_the_bound_overdraws_and_its_writes_survive_a_kill() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &FLAGS);
