@@ -401,8 +401,8 @@ enum Verb {
         /// Of this vnode only
         #[arg(long, value_name = "N")]
         vnode: Option<u32>,
-        /// At most this many
-        #[arg(long, value_name = "N", default_value_t = 1000)]
+        /// At most this many [default: all]
+        #[arg(long, value_name = "N", default_value_t = u64::MAX, hide_default_value = true)]
         limit: u64,
         /// Only keys that begin with this
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]

@@ -307,7 +307,7 @@ fn the_shell_clients_words_are_understood() {
         Target { host: "h".into(), access: Default::default(), port: 9, secret_file: None, namespace: "n".into(), level: None }
     );
     assert_eq!(word("get k").target.port, PORT_DEFAULT);
-    let scan = |prefix: &str, form| Word::Scan { vnode: None, limit: 1000, prefix: prefix.into(), form };
+    let scan = |prefix: &str, form| Word::Scan { vnode: None, limit: u64::MAX, prefix: prefix.into(), form };
     assert_eq!(word("scan").word, scan("", KeyForm::Text));
     assert_eq!(word("scan --prefix user: --json").word, scan("user:", KeyForm::Json));
     let levels = LevelsAsked::default();

@@ -72,6 +72,11 @@ fn the_shell_behaves_as_other_tools_do() {
     assert_eq!(feed(&["scan", "--hex"], b"").stdout, b"000aff\n", "only that one is left");
     feed(&["del", "--hex", "000aff"], b"");
     assert_eq!(feed(&["scan"], b"").stdout, b"");
+    let pairs: String = (0..1200).map(|at| format!(" key{at} v")).collect();
+    assert_eq!(crate::common::typed::Typed::connect(node.redis).ask(&format!("mset{pairs}")), "+OK");
+    let count =
+        |flags: &[&str]| feed(&[&["scan", "--database", "0"], flags].concat(), b"").stdout.split_inclusive(|it| *it == b'\n').count();
+    assert_eq!((count(&[]), count(&["--limit", "7"])), (1200, 7));
 
     let (host, port) = ("127.0.0.1", &node.native.port().to_string());
     let without = run(&["--host", host, "--port", port, "get", "k"]);
