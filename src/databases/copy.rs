@@ -71,6 +71,8 @@ pub(crate) enum Part<'a> {
     Lost(Seq, &'a [u8]),
     /// From a replica: the last copy had damage. From a leader, instead of an offer: a copy would lack keys.
     Damaged,
+    /// From a leader that is about to give keys up: the replica is to set its tables aside. It answers with `Accept`.
+    Keep,
 }
 
 impl Part<'_> {
@@ -89,6 +91,7 @@ impl Part<'_> {
             }
             Part::Accept => out.push(8),
             Part::Damaged => out.push(10),
+            Part::Keep => out.push(11),
             Part::Backlog(term) => {
                 out.push(6);
                 put_varint(out, *term);
@@ -122,6 +125,7 @@ impl Part<'_> {
             (7, _) => Part::Offer(reader.varint()?),
             (8, _) => Part::Accept,
             (10, _) => Part::Damaged,
+            (11, _) => Part::Keep,
             (9, _) => Part::Lost(reader.varint()?, reader.rest()),
             _ => return Err(Malformed("an unknown part of a copy")),
         })
@@ -175,6 +179,10 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> 
         Some(Part::Damaged) => {
             replica.engine().scrub_soon();
             return Ok(());
+        }
+        Some(Part::Keep) => {
+            set_aside(replica).await?;
+            return Part::Accept.send(replica, stream).await;
         }
         _ => return Ok(()),
     };
@@ -299,7 +307,7 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             damage::go_without_copy(&replica, from, DAMAGE_PAUSE).await;
             fetched = Ok(None);
         }
-        if matches!(fetched, Ok(Some(_))) && (replica.may_have_forked() || replica.has_diverged()) && replica.last().index > 0 {
+        if matches!(fetched, Ok(Some(_))) && (replica.may_have_forked() || replica.has_diverged()) {
             fetched = set_aside(&replica).await.and(fetched);
         }
         match fetched {
@@ -324,6 +332,9 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
 
 /// The replica may have the last copy of acknowledged writes. So only the operator removes its data.
 async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
+    if replica.last().index == 0 {
+        return Ok(());
+    }
     let epoch = replica.setup.nodes.placement().map_or(0, |placement| placement.epoch);
     let aside = replica.setup.plan.data.with_file_name(format!("{SET_BACK}{epoch}-{}", replica.start().data));
     // A flush waits for the rest of an entry that was taken in part.
@@ -333,6 +344,12 @@ async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
     let name = replica.setup.name();
     replica.setup.host.warn(&format!("this node's copy of {name} may have keys that the leader lacks, and is kept in {}", aside.display()));
     Ok(())
+}
+
+/// Has another replica set its tables aside. Returns whether it has.
+pub(crate) async fn ask_to_keep(replica: &Replica, node: NodeId) -> bool {
+    let Ok(mut stream) = replica.setup.nodes.open(node, &Purpose::Copy).await else { return false };
+    Part::Keep.send(replica, &stream).await.is_ok() && matches!(receive(&replica.io, &mut stream).await, Some(Part::Accept))
 }
 
 /// Takes the leader's backlog. If a copy is needed instead, and may begin, returns its stream and this node's turn.
@@ -419,7 +436,9 @@ async fn fetch(replica: &Replica, from: NodeId, mut stream: Stream, data: &Path)
                 // A copy leaves the disk to the logs for half of the time.
                 io.sleep(io.now().since(began).min(STALLED)).await;
             }
-            Part::Has { .. } | Part::Accept | Part::Backlog(_) | Part::Offer(_) | Part::Lost(..) | Part::Damaged => return Ok(None),
+            Part::Has { .. } | Part::Accept | Part::Backlog(_) | Part::Offer(_) | Part::Lost(..) | Part::Damaged | Part::Keep => {
+                return Ok(None);
+            }
             Part::End(applied, members) => return sync_folders(io, data).await.map(|()| Some((applied, members))),
         }
     }

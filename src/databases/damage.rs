@@ -5,8 +5,11 @@
 //!
 //! Until then that leader gives no copy. Else it could commit entries with a replica that shares its loss, and a sound replica that is down
 //! would fall so far behind that it needs that copy too.
+//!
+//! Another replica may still have some of the lost keys, or older values of them. The leader's copy would replace those, so each replica
+//! sets its tables aside before the leader gives anything up.
 
-use crate::copy::Part;
+use crate::copy::{Part, ask_to_keep};
 use crate::founding;
 use crate::replica::{Over, Replica};
 use ringkv_cluster::raft::message::NodeId;
@@ -41,6 +44,14 @@ pub(crate) async fn keep_mending(replica: Rc<Replica>) {
         });
         engine.set_obstacle(obstacle.as_deref());
         if engine.take_acceptance() && obstacle.is_some() && silent.is_none() {
+            for &node in others.iter().filter(|node| replica.lines.is_up(**node)) {
+                if !ask_to_keep(&replica, node).await {
+                    replica
+                        .setup
+                        .host
+                        .warn(&format!("node {node} has not set its copy of {name} aside, and the loss is accepted without that"));
+                }
+            }
             // After a failure the status still names the loss.
             drop(engine.give_up_losses(|_, _| true).await);
         }

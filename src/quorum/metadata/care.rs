@@ -24,7 +24,7 @@ pub fn at_this_node(common: &Common, word: CareWord, who: &str) -> String {
         CareWord::AcceptLoss if upkeep.obstacle.is_none() => format!("{who} has no loss to accept"),
         CareWord::AcceptLoss => {
             care.accept_loss();
-            format!("{who} gives up what no replica has: such keys may be missing or old, and deleted ones may be back")
+            format!("{who} gives up what no replica is sure to have: such keys may be missing or old, and deleted ones may be back")
         }
         CareWord::Damage => {
             let sound = (!upkeep.is_damaged()).then(|| format!("{who} knows of no damage"));

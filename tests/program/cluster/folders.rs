@@ -180,16 +180,9 @@ fn lose_keys_at_the_leader(mut cluster: Cluster, behind: &[usize]) {
     answers(cluster.node(0), &[("set mark 1", "+OK"), (&format!("wait {others} 0"), &format!(":{others}"))]);
     behind.iter().for_each(|at| cluster.kill(*at));
     databases::fill(cluster.node(0));
-    // A snapshot writes the tables. Once `START` says so, a restart leaves the leader no entries for those that are behind.
-    let start = || fs::read(cluster.data(0).join("databases/START")).expect("a replica has that file");
-    let before = start();
-    cluster.snapshot(0, "flushed");
-    assert!(becomes(PATIENCE, || start() != before), "{}", cluster.said());
+    flush(&cluster, 0);
     (0..behind[0]).rev().for_each(|at| cluster.kill(at));
-    for table in tables_of_databases(&cluster.data(0)) {
-        let middle = fs::metadata(&table).expect("a table has a size").len() / 2;
-        File::options().write(true).open(table).and_then(|file| file.write_all_at(&[0xA5; 8], middle)).expect("a table can be written");
-    }
+    damage_tables(&cluster.data(0));
     [0].iter().chain(behind).for_each(|at| cluster.restart(*at));
     assert!(becomes(PATIENCE, || cluster.node(0).said().contains("need the copy of node")), "{}", cluster.said());
     let is_sound = |cluster: &Cluster, at: usize| {
@@ -200,6 +193,47 @@ fn lose_keys_at_the_leader(mut cluster: Cluster, behind: &[usize]) {
     cluster.restart(1);
     assert!(becomes(PATIENCE, || cluster.node(1).said().contains("node 2 leads") && is_sound(&cluster, 0)), "{}", cluster.said());
     databases::is_filled(cluster.node(last));
+}
+
+#[test]
+fn a_replica_that_is_behind_keeps_its_tables_when_the_others_accept_a_loss() {
+    let mut cluster = Cluster::start();
+    answers(cluster.node(0), &[("set mark 1", "+OK"), ("wait 2 0", ":2")]);
+    cluster.kill(2);
+    databases::fill(cluster.node(0));
+    answers(cluster.node(0), &[("set mark 2", "+OK"), ("wait 1 0", ":1")]);
+    (0..2).for_each(|at| flush(&cluster, at));
+    (0..2).for_each(|at| cluster.kill(at));
+    (0..2).for_each(|at| damage_tables(&cluster.data(at)));
+    (0..NODES).for_each(|at| cluster.restart(at));
+    let kept = || {
+        fs::read_dir(cluster.data(2)).expect("a folder").flatten().find(|it| it.file_name().as_encoded_bytes().starts_with(b"set-back-"))
+    };
+    let ask = |word| {
+        let said = cluster.node(0).run(&["cluster", word]);
+        [said.out, said.err].concat()
+    };
+    assert!(becomes(PATIENCE, || ask("scrub").matches("reads all").count() == NODES), "{}", cluster.said());
+    assert!(becomes(PATIENCE, || ask("damage").contains("accept-loss")), "{}", cluster.said());
+    assert!(kept().is_none());
+    let is_sound = || ask("damage").matches("knows of no damage").count() == NODES;
+    assert!(becomes(PATIENCE, || ask("accept-loss").contains("node") && is_sound()), "{}", cluster.said());
+    assert!(kept().is_some_and(|kept| kept.path().join("databases/START").exists()), "{}", cluster.said());
+}
+
+/// A snapshot writes the tables. Once `START` says so, a restart leaves the replica no entries for those that are behind.
+fn flush(cluster: &Cluster, at: usize) {
+    let start = || fs::read(cluster.data(at).join("databases/START")).expect("a replica has that file");
+    let before = start();
+    cluster.snapshot(at, &format!("flushed{at}"));
+    assert!(becomes(PATIENCE, || start() != before), "{}", cluster.said());
+}
+
+fn damage_tables(data: &Path) {
+    for table in tables_of_databases(data) {
+        let middle = fs::metadata(&table).expect("a table has a size").len() / 2;
+        File::options().write(true).open(table).and_then(|file| file.write_all_at(&[0xA5; 8], middle)).expect("a table can be written");
+    }
 }
 
 fn tables_of_databases(data: &Path) -> Vec<PathBuf> {
