@@ -8,7 +8,7 @@
 //! The calls come in this order:
 //!
 //! 1. `Standing::begin` reads the stored record, and begins a life.
-//! 2. The node writes `next_record` whenever `is_due`, and at least once a second. It calls `on_stored` when that is durable.
+//! 2. The node writes `next_record` whenever `is_due`, twice a second, and when it stops. It calls `on_stored` when that is durable.
 //! 3. Both ends of a new link send `introduction`, and `check` the other's. They then call `meet`, and wait until `has_stored`.
 //! 4. Nodes send each other `testimony` now and then, and `hear` it. So a witness need not answer itself.
 //! 5. A refused node heals on an empty folder (I4). The member that has that decided calls `retire` for the node's earlier folders.

@@ -23,6 +23,8 @@ use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::decide::Acceptor;
 use ringkv_cluster::topology::takeover::TakenOver;
 use ringkv_cluster::topology::words;
+use ringkv_engine::in_place::InPlace;
+use ringkv_io::Task;
 use ringkv_peers::Peers;
 use ringkv_peers::links::{Links, Notices};
 use ringkv_peers::published::Published;
@@ -52,6 +54,8 @@ pub struct Cluster {
     /// What the whole node has taken over.
     pub taken: Arc<TakenOver>,
     pub(crate) standing: Arc<SharedStanding>,
+    /// On core 0: the task that writes the standing. It gives its file back when the core closes.
+    pub(crate) keeper: Cell<Option<Task<InPlace>>>,
     pub ring: Rc<Ring>,
     pub clock: Rc<CoreClock>,
     pub(crate) store: Store,
@@ -130,6 +134,7 @@ impl Cluster {
             planted,
             taken: plan.taken.clone(),
             standing: plan.standing.clone(),
+            keeper: None.into(),
             links: Links::new(seed),
             notices: Notices::default(),
             handoff,

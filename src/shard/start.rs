@@ -888,5 +888,8 @@ async fn drain(shard: &Rc<Shard>, plan: &Plan, replicas: Option<Task<()>>) {
         io.sleep(step).await;
     }
     conns.iter().for_each(|conn| conn.close());
+    if let Some(cluster) = &shard.cluster {
+        standing::testify_at_stop(cluster).await;
+    }
     shard.common.connections.all().iter().for_each(|(_, socket)| io.close_tls(socket));
 }

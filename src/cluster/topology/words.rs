@@ -358,6 +358,15 @@ pub fn lost_disk(node: u64, epoch: u64) -> String {
     )
 }
 
+/// Why an only member ends when the nodes of its first cluster call (rule I5).
+pub fn founded_again(node: u64) -> String {
+    format!(
+        "node-id {node}: the data folder began anew, or is from before the cluster was founded. This node has served as a second cluster, \
+         so clients may have missed those writes that the first one has, and what they wrote here is not in it. Start an empty folder \
+         under another id with --join and --standby, and say: ringkv cluster replace {node} NEW"
+    )
+}
+
 /// Why a node does not start on a copy of its data (rule M3).
 pub fn is_copy(node: u64) -> String {
     format!(
@@ -377,13 +386,13 @@ pub fn is_set_back(node: u64, may_have_voted: bool) -> String {
     )
 }
 
-/// What follows that sentence if the node cannot heal (rule I4).
-pub fn cannot_heal(node: u64, why: &str) -> String {
+/// What follows that sentence if the node cannot heal (rule I4). Once it `has_voted` on the copy, its newest folder lacks writes too.
+pub fn cannot_heal(node: u64, why: &str, has_voted: bool) -> String {
+    let first = if has_voted { "Use none of its other folders;" } else { "Bring the newest folder back; where it is lost," };
     format!(
-        "It cannot fetch its data anew: {why}. Bring the newest folder back; where it is lost, start an empty folder under another id with \
-         --join and --standby, and say: ringkv cluster replace {node} NEW. In a cluster of two, or if another node is lost too, give the \
-         lost ones up with ringkv cluster lost instead. Where all nodes of the cluster are set back to such copies, start each with \
-         --restored"
+        "It cannot fetch its data anew: {why}. {first} start an empty folder under another id with --join and --standby, and say: ringkv \
+         cluster replace {node} NEW. In a cluster of two, or if another node is lost too, give the lost ones up with ringkv cluster lost \
+         instead. Where all nodes of the cluster are set back to such copies, start each with --restored"
     )
 }
 

@@ -95,7 +95,8 @@ impl Keeper {
     async fn heal(&self, members: &[SocketAddr], set_back: SetBack) -> StartFailure {
         let (cluster, io) = (&self.cluster, &self.cluster.io);
         let (found, until) = (words::is_set_back(cluster.me, set_back.served != Served::Never), io.now().plus(RENEWAL_MAX));
-        let never = |why: &str| StartFailure::Contradiction(format!("{found} {}", words::cannot_heal(cluster.me, why)));
+        let advice = |why: &str| words::cannot_heal(cluster.me, why, set_back.served == Served::WithPeers);
+        let never = |why: &str| StartFailure::Contradiction(format!("{found} {}", advice(why)));
         let question = MoveMessage::Renew { node: cluster.me, has_voted: set_back.served == Served::WithPeers };
         let mut obstacle = "no member that it knows answers; if they have changed, name one with --join".to_owned();
         for address in members.iter().cycle().skip(io.random_u64() as usize % members.len().max(1)) {
@@ -109,8 +110,8 @@ impl Keeper {
                 Some(Err(_)) | None => {}
             }
             if io.now() >= until {
-                let advice = words::cannot_heal(cluster.me, &obstacle);
-                return StartFailure::HealsLater(format!("{found} Each start tries to heal it. {advice}"));
+                let again = "Each start tries to heal it, so first try to remove the cause that follows, and start it again.";
+                return StartFailure::HealsLater(format!("{found} {again} {}", advice(&obstacle)));
             }
             io.sleep(ERROR_PAUSE).await;
         }
@@ -119,19 +120,16 @@ impl Keeper {
 
     /// Keeps the record from now on.
     pub fn start(self) {
-        drop(self.cluster.io.clone().spawn(Class::Foreground, self.keep()));
+        let cluster = self.cluster.clone();
+        cluster.keeper.set(Some(cluster.io.spawn(Class::Foreground, self.keep())));
     }
 
     async fn store(&mut self) -> Result<(), EngineError> {
-        let members = Vec::from_iter(self.cluster.topology().nodes().iter().map(|node| node.spec.id));
-        let record = self.cluster.standing.lock().next_record(&members);
-        self.file.write(&record.encode()).await?;
-        self.cluster.standing.lock().on_stored(record);
-        Ok(())
+        store(&self.cluster, &mut self.file).await
     }
 
     /// A disk that hangs must not keep a refused node running. So the writes run beside the wait for a refusal.
-    async fn keep(mut self) {
+    async fn keep(mut self) -> InPlace {
         let cluster = self.cluster.clone();
         let set_back = || cluster.standing.lock().set_back();
         let is_refused_for_long = async {
@@ -145,6 +143,7 @@ impl Keeper {
             let found = words::is_set_back(cluster.me, set_back.served != Served::Never);
             cluster.end_for(StartFailure::Heals(format!("{found} It starts again.")));
         }
+        self.file
     }
 
     /// Ends with the core, or when a refusal is stored.
@@ -166,11 +165,31 @@ impl Keeper {
             report_stranger(&cluster);
             if is_time {
                 (next_at, turn) = (cluster.io.now().plus(POSITION_EVERY), turn.wrapping_add(TOLD_AT_ONCE));
-                testify(&cluster, turn);
+                drop(cluster.io.spawn(Class::Foreground, testify(cluster.clone(), turn, TOLD_AT_ONCE)));
             }
             cluster.io.tick(LOOK_EVERY).await;
         }
     }
+}
+
+async fn store(cluster: &Cluster, file: &mut InPlace) -> Result<(), EngineError> {
+    let members = Vec::from_iter(cluster.topology().nodes().iter().map(|node| node.spec.id));
+    let record = cluster.standing.lock().next_record(&members);
+    file.write(&record.encode()).await?;
+    cluster.standing.lock().on_stored(record);
+    Ok(())
+}
+
+/// Call it when no core acknowledges anything more. The position rises once more, and all live members learn it. So they know every copy
+/// of the folder that was made before the stop.
+pub async fn testify_at_stop(cluster: &Rc<Cluster>) {
+    let Some(keeper) = cluster.keeper.take().filter(|_| cluster.standing.lock().set_back().is_none()) else { return };
+    let told = async {
+        if store(cluster, &mut keeper.await).await.is_ok() {
+            testify(cluster.clone(), 0, usize::MAX).await;
+        }
+    };
+    cluster.io.within(ANSWER_MAX, told).await;
 }
 
 /// A node of another founding has called this one as a member. If this one is alone, it has lost its disk and was ordered to found again.
@@ -178,7 +197,7 @@ fn report_stranger(cluster: &Cluster) {
     let Some(node) = cluster.standing.lock().stranger.take() else { return };
     cluster.notice(node, "founding", || words::other_founding(&format!("that of node {node}")));
     if cluster.topology().nodes().iter().all(|member| member.spec.id == cluster.me) {
-        cluster.end_for(StartFailure::Contradiction(words::lost_disk(cluster.me, cluster.epoch())));
+        cluster.end_for(StartFailure::Contradiction(words::founded_again(cluster.me)));
     }
 }
 
@@ -215,18 +234,15 @@ pub(crate) async fn keep_noting_log(cluster: Rc<Cluster>) {
     }
 }
 
-/// Tells some live nodes the lives of all members, beginning with the `turn`th.
-fn testify(cluster: &Rc<Cluster>, turn: usize) {
+/// Tells `count` live nodes the lives of all members, beginning with the `turn`th.
+async fn testify(cluster: Rc<Cluster>, turn: usize, count: usize) {
     let topology = cluster.topology();
     let lives = cluster.standing.lock().testimony(|node| topology.index_of(node).is_some());
     let Some(lives) = lives.filter(|_| cluster.node.has_version(STANDING_VERSION)) else { return };
     let others = Vec::from_iter(topology.nodes().iter().map(|node| node.spec.id).filter(|id| *id != cluster.me && cluster.is_alive(*id)));
-    for &node in others.iter().cycle().skip(turn % others.len().max(1)).take(TOLD_AT_ONCE.min(others.len())) {
-        let (cluster, lives) = (cluster.clone(), encode_lives(&lives));
-        drop(cluster.io.clone().spawn(Class::Foreground, async move {
-            _ = cluster.errand(node, 0, Errand::Lives { lives: &lives }, cluster.io.now().plus(ANSWER_MAX)).await;
-        }));
-    }
+    let (lives, deadline) = (encode_lives(&lives), cluster.io.now().plus(ANSWER_MAX));
+    let told = others.iter().cycle().skip(turn % others.len().max(1)).take(count.min(others.len()));
+    all(told.map(|node| cluster.errand(*node, 0, Errand::Lives { lives: &lives }, deadline)).collect()).await;
 }
 
 /// Answers `Errand::Lives`.

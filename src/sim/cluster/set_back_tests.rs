@@ -9,6 +9,7 @@ use ringkv_base::limits::RF_DEFAULT;
 use ringkv_client::{Answer, ClientError};
 use ringkv_runtime::users::NO_USERS_YET;
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const KEY: &[u8] = b"key";
@@ -27,11 +28,7 @@ fn after_an_outage() -> Run {
     let snapshot = run.world.copy_disk(machine);
     run.start(OLD);
     assert!(run.await_ready());
-    let put = Put { key: KEY, value: b"value", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
-    run.converse("writing", async move |io| {
-        Quiet::open(io, address(machine)).await?.insist(FIRST_NAMESPACE, || Command::Put(put.clone())).await
-    })
-    .unwrap();
+    put_key(&mut run);
     run.fall(OLD, true);
     run.fall(WITNESS, true);
     run.world.set_disk(machine, snapshot);
@@ -39,6 +36,13 @@ fn after_an_outage() -> Run {
     // Only the test starts nodes.
     run.nodes.iter_mut().for_each(|node| node.back_at = None);
     run
+}
+
+fn put_key(run: &mut Run) {
+    let node = address(run.nodes[OLD].machine);
+    let put = Put { key: KEY, value: b"value", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+    run.converse("writing", async move |io| Quiet::open(io, node).await?.insist(FIRST_NAMESPACE, || Command::Put(put.clone())).await)
+        .unwrap();
 }
 
 fn start(run: &mut Run, nodes: &[usize]) {
@@ -92,6 +96,28 @@ fn a_folder_that_lacks_only_a_moment_is_refused_before_it_serves() {
     run.look_after_nodes();
     assert_eq!(has_key(&mut run, ABSENT), Some(true));
     assert!(!assert_healed(run));
+}
+
+#[test]
+fn a_copy_from_just_before_a_stop_is_refused() {
+    for wait_ms in [0, 150, 300] {
+        let mut run = Run::without_faults(1, None, 3, 2);
+        start(&mut run, &[OLD, WITNESS, ABSENT]);
+        run.world.run_for(Duration::from_millis(wait_ms));
+        let machine = run.nodes[OLD].machine;
+        let snapshot = run.world.copy_disk(machine);
+        put_key(&mut run);
+        let plan = run.nodes[OLD].life.take().expect("it runs").plan;
+        plan.stop.store(true, Ordering::Release);
+        run.world.run_for(Duration::from_secs(2));
+        run.world.crash(machine);
+        run.world.set_disk(machine, snapshot);
+        run.nodes[OLD].is_set_back = true;
+        run.start(OLD);
+        assert!(!run.await_ready());
+        run.look_after_nodes();
+        assert!(!assert_healed(run));
+    }
 }
 
 #[test]
