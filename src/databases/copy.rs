@@ -308,6 +308,8 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
             fetched = Ok(None);
         }
         if matches!(fetched, Ok(Some(_))) && (replica.may_have_forked() || replica.has_diverged()) {
+            // A flush waits for the rest of an entry that was taken in part.
+            replica.engine().commit(replica.engine().last());
             fetched = set_aside(&replica).await.and(fetched);
         }
         match fetched {
@@ -337,8 +339,6 @@ async fn set_aside(replica: &Replica) -> Result<(), EngineError> {
     }
     let epoch = replica.setup.nodes.placement().map_or(0, |placement| placement.epoch);
     let aside = replica.setup.plan.data.with_file_name(format!("{SET_BACK}{epoch}-{}", replica.start().data));
-    // A flush waits for the rest of an entry that was taken in part.
-    replica.engine().commit(replica.engine().last());
     replica.io.make_durable_dir(&aside).await?;
     folder::snapshot(replica, None, &aside).await?;
     let name = replica.setup.name();
