@@ -34,6 +34,18 @@ impl Node {
 }
 
 #[test]
+fn a_scan_prints_all_keys_unless_it_has_a_limit() {
+    let folder = Folder::new();
+    let node = start(&folder, &[]);
+    let pairs = Vec::from_iter((0..1200).flat_map(|at| [format!("key{at}"), "value".to_owned()]));
+    let port = node.native.port().to_string();
+    let ended = run(&Vec::from_iter(["call", "--port", &port, "mset"].into_iter().chain(pairs.iter().map(String::as_str))));
+    assert_eq!(ended.code, exit::CLEAN, "{ended:?}");
+    let count = |flags: &[&str]| node.ok(&[&["scan", "--database", "0"], flags].concat()).lines().count();
+    assert_eq!((count(&[]), count(&["--limit", "7"])), (1200, 7));
+}
+
+#[test]
 fn the_shell_behaves_as_other_tools_do() {
     let folder = Folder::new();
     let secret = folder.arg("my secret");
@@ -72,11 +84,6 @@ fn the_shell_behaves_as_other_tools_do() {
     assert_eq!(feed(&["scan", "--hex"], b"").stdout, b"000aff\n", "only that one is left");
     feed(&["del", "--hex", "000aff"], b"");
     assert_eq!(feed(&["scan"], b"").stdout, b"");
-    let pairs: String = (0..1200).map(|at| format!(" key{at} v")).collect();
-    assert_eq!(crate::common::typed::Typed::connect(node.redis).ask(&format!("mset{pairs}")), "+OK");
-    let count =
-        |flags: &[&str]| feed(&[&["scan", "--database", "0"], flags].concat(), b"").stdout.split_inclusive(|it| *it == b'\n').count();
-    assert_eq!((count(&[]), count(&["--limit", "7"])), (1200, 7));
 
     let (host, port) = ("127.0.0.1", &node.native.port().to_string());
     let without = run(&["--host", host, "--port", port, "get", "k"]);
