@@ -94,7 +94,7 @@ pub struct Checks<'a> {
     /// Asked once other writers are kept out. True: the commands do not run.
     pub is_lost: &'a dyn Fn() -> bool,
     pub has_room: HasRoom<'a>,
-    /// Asked between slices with the bytes built so far, while other writers are kept out. True: the run ends with `Retry::Room`.
+    /// Asked after each slice with the bytes built so far, while other writers are kept out. True: the run ends with `Retry::Room`.
     pub stops_at: &'a dyn Fn(usize) -> bool,
 }
 
@@ -288,6 +288,10 @@ impl DatabasePart {
                     self.store_ahead(subtrees).await?;
                 }
                 CoroutineResult::Yield(Want::Machine(_)) => unreachable!("the machine is reserved already"),
+                // One slice can build a large reply from values that are in memory.
+                CoroutineResult::Return((Ok(_), answers)) if (checks.stops_at)(answers.len()) => {
+                    return Ok(Outcome::Retry(Retry::Room(answers.len())));
+                }
                 CoroutineResult::Return(finished) => break finished,
             }
         };

@@ -73,10 +73,15 @@ struct FrozenView<'a> {
     yielder: &'a Yielder<'a>,
     missing: Vec<(Space, Vec<u8>)>,
     is_declined: bool,
+    /// Of the values that were shown since the last pause. What the reader has made of them is taken only in a pause.
+    shown_bytes: usize,
 }
 
 impl Keyspace for FrozenView<'_> {
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
+        if self.shown_bytes > LOADED_BYTES_MAX {
+            self.pause()?;
+        }
         let loaded = self.loaded.borrow();
         if let Some(value) = loaded.listed.get(key).filter(|_| space == Space::Keys) {
             show(Some(value.stored()));
@@ -87,6 +92,7 @@ impl Keyspace for FrozenView<'_> {
             self.missing.push(name);
             return Err(CommandError::Retry);
         };
+        self.shown_bytes += value.as_ref().map_or(0, |value| value.bytes.len());
         show(value.as_ref().map(Value::stored));
         Ok(())
     }
@@ -96,6 +102,7 @@ impl Keyspace for FrozenView<'_> {
     }
 
     fn pause(&mut self) -> Result<u32, CommandError> {
+        self.shown_bytes = 0;
         self.yielder.pause().map(|_| SLICE)
     }
 
@@ -166,7 +173,7 @@ impl FrozenDatabase<'_> {
         let (loaded, now_ms, io) = (Rc::<RefCell<Loaded>>::default(), self.now_ms, self.database.io);
         let shown = loaded.clone();
         let running = CommandCoroutine::begin(move |yielder| {
-            let mut view = FrozenView { loaded: &shown, yielder, missing: Vec::new(), is_declined: false };
+            let mut view = FrozenView { loaded: &shown, yielder, missing: Vec::new(), is_declined: false, shown_bytes: 0 };
             let done = read(&mut Db::new(&mut view, &mut Writes::new(false, 0), &mut Prng::new(0), now_ms), yielder);
             if view.is_declined { Err(CommandError::Retry) } else { done }
         });

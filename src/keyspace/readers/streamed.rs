@@ -51,13 +51,16 @@ pub struct StreamedRead {
 
 impl StreamedRead {
     /// The caller keeps writers out. None: a key lies elsewhere, or there is no room for another snapshot.
-    pub fn begin(database: &Rc<DatabasePart>, command: &Portion, is_resp3: bool) -> Option<StreamedRead> {
+    /// `replaced` is the room for a built reply, which the caller gives up.
+    pub fn begin(database: &Rc<DatabasePart>, command: &Portion, is_resp3: bool, replaced: Option<&Lease>) -> Option<StreamedRead> {
         assert!(!database.turns.admits(true), "no commit of this database is under way");
         let (account, engine, mut is_own) = (&database.shared.common.admit.account, database.engine(), true);
-        let lease = account.try_reserve(Stage::Reply, HELD_BYTES + account.cap(Stage::Reply) / SPARED_PART)?;
+        let freed = replaced.filter(|lease| lease.holder().stage == Stage::Reply && !lease.holder().is_debtor()).map_or(0, Lease::bytes);
+        let needed = (HELD_BYTES + account.cap(Stage::Reply) / SPARED_PART).saturating_sub(freed);
+        (needed == 0 || account.fits(Stage::Reply, needed)).then_some(())?;
         command.steps().for_each(|step| step.for_each_key(|key| is_own &= database.owns(key)));
         let frozen = is_own.then(|| engine.freeze_for_reads())??;
-        lease.resize(HELD_BYTES + frozen.memory_bytes());
+        let lease = account.charge(Stage::Reply, HELD_BYTES + frozen.memory_bytes());
         let (now_ms, receipt) = (database.io().wall_ms(), Receipt::of_all(engine));
         Some(StreamedRead { database: database.clone(), command: command.clone(), is_resp3, frozen, now_ms, receipt, _lease: lease })
     }

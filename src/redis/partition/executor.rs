@@ -328,7 +328,8 @@ impl Task for StepsTask<'_, '_> {
                 bytes > wanted
             }
             LargeReply::Streamed => {
-                stream.replace((bytes > streamed_from).then(|| StreamedRead::begin(&database, &portion, is_resp3)).flatten());
+                let begin = || StreamedRead::begin(&database, &portion, is_resp3, gate.lease.borrow().as_ref());
+                stream.replace((bytes > streamed_from).then(begin).flatten());
                 stream.borrow().is_some()
             }
         };
