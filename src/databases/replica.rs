@@ -427,6 +427,10 @@ impl Replica {
     /// Whether a newcomer may have a copy now. That needs a lease: a deposed leader may not know that the newcomer has been a voter.
     pub(crate) fn admits(&self, newcomer: NodeId) -> bool {
         let mut is_admitted = false;
+        {
+            let State { leases, lease_acks, .. } = &mut *self.state.borrow_mut();
+            leases.forget_held(newcomer, lease_acks);
+        }
         let is_lost = |placement: Arc<Placement>| !placement.can_elect_without(&self.members(), |node| node == newcomer);
         if self.leader() == Some(self.me) && self.setup.nodes.placement().is_some_and(is_lost) {
             // The group has lost its majority with the newcomer's disk, and is founded anew.

@@ -12,6 +12,7 @@
 //! | a group is about to answer its leader | attach `granted_to`, if the group still follows that leader in the message's term |
 //! | such an answer arrives, in the group's term | `LeaseAcks::on_ack` |
 //! | a read has arrived, **then** the clock was read | `LeaseAcks::may_read`; if not, `Group::confirm`, which brings new acks |
+//! | an empty peer asks for the data | `forget_held` |
 //! | a group is asked for a vote or a pre-vote, or is to stand for election | only if `lets_vote` |
 //!
 //! After a lease has lapsed, the grantor may have voted for another candidate in any group. So each unbroken series of grants has a
@@ -118,6 +119,12 @@ impl Leases {
         let held = &mut self.peers.entry(from).or_default().held;
         *held = (*held).max(Some((generation, sent.plus(HELD))));
         debug_assert!(held.is_some_and(|(_, until)| until <= now.plus(HELD)), "at {now:?}, a held lease lasts too long: {held:?}");
+    }
+
+    /// The peer has lost its disk, and counts its starts anew. Its earlier generations would hide the new ones.
+    pub fn forget_held(&mut self, from: NodeId, acks: &mut LeaseAcks) {
+        self.peers.entry(from).or_default().held = None;
+        acks.generations.retain(|(node, _)| *node != from);
     }
 
     /// The generation of the lease granted to `to`, if it is in force. A group attaches it to its answers to a leader there.

@@ -110,6 +110,30 @@ fn a_node_whose_clock_is_off_passes_on_a_write_that_the_only_other_node_lacks() 
     run.world.end();
 }
 
+/// The follower has started often, so its leases have high generations. On its empty folder they begin anew.
+#[test]
+fn a_leader_serves_with_a_follower_that_has_healed() {
+    let (mut run, leader) = led();
+    let watcher = run.sites[0].1.clone();
+    let (healed, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    for _ in 0..4 {
+        restart(&mut run, healed as usize - 1);
+        run.pass(1_500).unwrap();
+    }
+    let before = watcher.leader();
+    run.nodes[healed as usize - 1].lose_disk();
+    run.place(vec![leader, third], vec![1, 2, 3]);
+    run.wait("the node does not heal", |run| run.placement.owners.len() == 3).unwrap();
+    run.pass(3_000).unwrap();
+    assert_eq!(watcher.leader(), before);
+    run.nodes[third as usize - 1].fall(false);
+    run.pass(3_000).unwrap();
+    let written = ask_once(&watcher, "incr a\r\n".to_owned());
+    run.pass(1_000).unwrap();
+    assert_eq!(written.take_result(), Some(Some(b":1\r\n".to_vec())));
+    run.world.end();
+}
+
 /// Sends a request over a new connection. The task ends with the reply, unless the connection ends first.
 pub(super) fn ask_once(watcher: &Rc<LeaderWatcher>, request: String) -> Task<Option<Vec<u8>>> {
     let io = watcher.io.clone();
