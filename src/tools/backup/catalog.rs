@@ -14,7 +14,11 @@ const VERSION_WAITS_MAX: u32 = 60;
 
 /// Writes the port's choice, the further options of all namespaces, and all merge functions, also those that no namespace uses.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
-    if let Some(name) = port_choice(client).map_err(say)? {
+    // An empty name is database 0. The choice of a namespace that was removed would only disable the port of the restored cluster.
+    let rows = client.namespaces().map_err(say)?;
+    if let Some(name) =
+        port_choice(client).map_err(say)?.filter(|name| name.is_empty() || rows.iter().any(|row| row.name.as_bytes() == name))
+    {
         writer.port_choice(&name).map_err(cannot_write)?;
     }
     save_options(client, None, writer)?;

@@ -186,6 +186,20 @@ fn a_restore_leaves_the_port_free_to_choose() {
     Typed::connect(node.slots).dialogue("set a 1 -> +OK");
 }
 
+#[test]
+fn a_backup_lacks_the_ports_choice_of_a_removed_namespace() {
+    let (folder, other) = (Folder::new(), Folder::new());
+    let (source, target, file) = (start(&folder, &one_core()), start(&other, &one_core()), folder.path().join("backup"));
+    shell(&source, "namespace create gone --strict");
+    Typed::connect(source.slots).dialogue("set a 1 -> +OK");
+    shell(&source, "namespace remove gone --yes");
+    shell(&source, &format!("backup {}", file.display()));
+    assert!(file.exists());
+    shell(&target, &format!("restore {}", file.display()));
+    shell(&target, "namespace create locks --strict");
+    Typed::connect(target.slots).dialogue("set a 1 -> +OK");
+}
+
 /// Commit `194d8e0` wrote this folder with 16 vnodes, and was killed.
 const EARLIER_FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/strict_folder.tar.gz");
 /// The version that it gave the key `k29`.
