@@ -8,6 +8,7 @@ use super::mirror;
 use super::probes::Probes;
 use super::stretch::Stretch;
 use crate::cluster::air::Air;
+use crate::faults::folders::ALARM;
 use crate::seeds::{Kind, Outcome, Setup};
 use crate::{cluster, scenario};
 use ringkv_feed::anchor::Anchor;
@@ -119,7 +120,10 @@ impl Recorder {
     /// Adds the reader's finding to the outcome of a run. If all went well, it replays the recording in a new world.
     pub(crate) fn replay(&self, mut outcome: Outcome) -> Outcome {
         outcome.timeline.append(&mut self.timeline.borrow_mut());
-        outcome.failures.extend(self.wrong.take().map(|why| format!("feed: {why}")));
+        // After the alarm, groups are founded anew, and the feed must begin another history.
+        let has_alarm = outcome.timeline.iter().any(|line| line.contains(ALARM));
+        let wrong = self.wrong.take().filter(|why| !has_alarm || !why.starts_with("FEEDHISTORY"));
+        outcome.failures.extend(wrong.map(|why| format!("feed: {why}")));
         if self.trims.get() > 0 && !outcome.faults.contains_key(DISK_FULL) {
             outcome.failures.push("feed: a reader got FEEDGAP, and no disk was full".to_owned());
         }
