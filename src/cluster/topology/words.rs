@@ -378,7 +378,7 @@ pub fn is_copy(node: u64) -> String {
 
 /// Why a node does not go on with a folder that is older than what it has had (rule I3).
 pub fn is_set_back(node: u64, may_have_voted: bool) -> String {
-    let alarm = " The node has run on it before a witness answered, so clients may have missed those writes, and they may be lost.";
+    let alarm = " The node may have run on it before a witness answered, so clients may have missed those writes, and they may be lost.";
     format!(
         "node-id {node}: the data folder is not the newest of this node, but a copy of it or set back to one: it may lack what the node \
          has acknowledged since.{}",

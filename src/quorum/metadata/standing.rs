@@ -98,7 +98,7 @@ impl Keeper {
         let advice = |why: &str| words::cannot_heal(cluster.me, why, set_back.served == Served::WithPeers);
         let never = |why: &str| StartFailure::Contradiction(format!("{found} {}", advice(why)));
         let question = MoveMessage::Renew { node: cluster.me, has_voted: set_back.served == Served::WithPeers };
-        let mut obstacle = "no member that it knows answers; if they have changed, name one with --join".to_owned();
+        let mut obstacle = "no member that it knows answers; if they have changed, name one with --join instead of --founders".to_owned();
         for address in members.iter().cycle().skip(io.random_u64() as usize % members.len().max(1)) {
             match io.within(VISIT_MAX, ask_renewal(io, *address, &cluster.key, &question)).await {
                 Some(Ok(Renewal::Decided(topology))) => {
@@ -115,7 +115,7 @@ impl Keeper {
             }
             io.sleep(ERROR_PAUSE).await;
         }
-        never("it knows no other member; name one with --join")
+        never("it knows no other member; name one with --join instead of --founders")
     }
 
     /// Keeps the record from now on.
