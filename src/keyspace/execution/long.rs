@@ -102,6 +102,11 @@ impl<'a> Checks<'a> {
     pub fn new(is_lost: &'a dyn Fn() -> bool, has_room: HasRoom<'a>) -> Checks<'a> {
         Checks { is_lost, has_room, stops_at: &|_| false }
     }
+
+    /// For the whole reply. The last slice can have built most of it, from values that are in memory.
+    fn refuses_reply(&self, bytes: usize) -> bool {
+        (self.stops_at)(bytes) || lacks_room(self.has_room, bytes)
+    }
 }
 
 /// Pays for what a long command builds.
@@ -288,10 +293,6 @@ impl DatabasePart {
                     self.store_ahead(subtrees).await?;
                 }
                 CoroutineResult::Yield(Want::Machine(_)) => unreachable!("the machine is reserved already"),
-                // One slice can build a large reply from values that are in memory.
-                CoroutineResult::Return((Ok(_), answers)) if (checks.stops_at)(answers.len()) => {
-                    return Ok(Outcome::Retry(Retry::Room(answers.len())));
-                }
                 CoroutineResult::Return(finished) => break finished,
             }
         };
@@ -301,7 +302,7 @@ impl DatabasePart {
         }
         drop((running, machine));
         let mut computed = match computed {
-            Ok(_) if lacks_room(checks.has_room, answers.len()) => return Ok(Outcome::Retry(Retry::Room(answers.len()))),
+            Ok(_) if checks.refuses_reply(answers.len()) => return Ok(Outcome::Retry(Retry::Room(answers.len()))),
             Ok(computed) => computed,
             Err(RunError::Failed(error)) => return Err(error),
             Err(RunError::Retry(foreign @ Retry::Barred(Barred::Foreign))) => return Ok(Outcome::Retry(foreign)),
