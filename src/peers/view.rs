@@ -195,7 +195,7 @@ impl DatabasesView {
         let (all, well) = (self.in_use().count(), self.in_use().filter(|partition| partition.is_well()).count());
         let served = all - self.down().count();
         match served - well {
-            0 if served == all => format!("{all} of {all} partitions have a leader and all replicas"),
+            0 if served == all => format!("{all} of {all} partitions have a leader, and their replicas answer"),
             0 => format!("{served} of {all} partitions are served"),
             weak => format!("{served} of {all} partitions are served, {weak} of them with less redundancy"),
         }
