@@ -401,7 +401,7 @@ enum Verb {
         /// Of this vnode only
         #[arg(long, value_name = "N")]
         vnode: Option<u32>,
-        /// At most this many [default: all]
+        /// At most this many; without it, all keys
         #[arg(long, value_name = "N", default_value_t = u64::MAX, hide_default_value = true)]
         limit: u64,
         /// Only keys that begin with this
