@@ -4,7 +4,7 @@
 //! ```text
 //! START = "RKSTART1" | node | times begun | N of the data | last log record that is not needed | term | vote
 //!         | term, index of an entry that the tables have | term, index of the last entry of a copy that was dropped
-//!         | members | checksum u64
+//!         | members | checksum u64 | a record that the tables have u64, and a checksum u64 of all before it; or zeros
 //! ```
 //!
 //! Numbers are varints, and `ringkv_cluster::raft::codec` encodes the vote and the members. The magic is `RKSTART2` while the replica
@@ -77,6 +77,8 @@ pub(crate) struct Start {
     pub members: Members,
     /// The log may lack entries that the replica has sent receipts for (`cluster::raft::interval`).
     pub is_marked: bool,
+    /// The tables have the engine's records up to here. Tables that end earlier were set back. It is 0 until they are first flushed.
+    pub flushed: Seq,
 }
 
 impl Start {
@@ -100,6 +102,10 @@ impl Start {
         put_members(&mut out, &self.members);
         let sum = hash64(&out);
         out.extend_from_slice(&sum.to_le_bytes());
+        if self.flushed > 0 {
+            out.extend_from_slice(&self.flushed.to_le_bytes());
+            out.extend_from_slice(&hash64(&out).to_le_bytes());
+        }
         out
     }
 
@@ -122,7 +128,11 @@ impl Start {
         if reader.u64()? != hash64(&bytes[..covered]) {
             return Err(Malformed("checksum"));
         }
-        Ok(Start { node, lives, data, released, ballot, applied, dropped, members, is_marked })
+        let (flushed, sum) = (reader.u64()?, reader.u64()?);
+        if (flushed, sum) != (0, 0) && sum != hash64(&bytes[..covered + 16]) {
+            return Err(Malformed("checksum"));
+        }
+        Ok(Start { node, lives, data, released, ballot, applied, dropped, members, is_marked, flushed })
     }
 
     /// Replaces `START` in `root`. It is durable when this returns.
@@ -249,7 +259,7 @@ pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Reco
 pub(crate) async fn snapshot(replica: &Replica, frozen: Option<&Frozen>, to: &Path) -> Result<(), EngineError> {
     let io = &replica.io;
     let root = to.join(folder_of(replica.setup.nodes.group()));
-    let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
+    let start = Start { released: 0, members: Members::default(), is_marked: false, flushed: 0, ..replica.start() };
     // An earlier life may have ended in the middle of this snapshot.
     if exists(io, &root).await? {
         remove_all(io, &root).await?;
@@ -326,8 +336,8 @@ mod tests {
     #[test]
     fn a_start_comes_back_and_damage_is_seen() {
         let (applied, dropped, members) = (EntryId { term: 2, index: 9 }, EntryId { term: 1, index: 5 }, Members::new(7, &[1, 2]));
-        let start = Start { node: 1, lives: 3, data: 6, released: 8, ballot: (4, Some(2)), applied, dropped, members, is_marked: false };
-        let marked = Start { is_marked: true, ..start.clone() };
+        let start = Start { node: 1, lives: 3, data: 6, released: 8, ballot: (4, Some(2)), applied, dropped, members, ..Start::default() };
+        let marked = Start { is_marked: true, flushed: 77, ..start.clone() };
         assert!(start.encode().starts_with(b"RKSTART1") && marked.encode().starts_with(b"RKSTART2"));
         assert_eq!(Start::decode(&marked.encode()), Ok(marked));
         let mut bytes = start.encode();
@@ -335,7 +345,7 @@ mod tests {
         assert_eq!(bytes[MAGIC.len()..len - 8], [1, 3, 6, 8, 4, 1, 2, 2, 9, 1, 5, 7, 2, 1, 2, 0, 0], "as later versions read it");
         bytes.resize(BLOCK_BYTES, 0);
         assert_eq!(Start::decode(&bytes), Ok(start));
-        for at in 0..len {
+        for at in 0..len + 16 {
             let mut changed = bytes.clone();
             changed[at] ^= 1;
             assert!(Start::decode(&changed).is_err(), "byte {at}");

@@ -241,7 +241,14 @@ impl Replica {
 
     fn start_at(&self, entry: &Covered) -> Start {
         let (ballot, is_marked) = (self.state.borrow().group.ballot(), self.written.borrow().is_marked);
-        Start { ballot, is_marked, applied: entry.id, members: (*entry.members).clone(), ..self.begun.clone() }
+        Start {
+            ballot,
+            is_marked,
+            flushed: self.written.borrow().flushed,
+            applied: entry.id,
+            members: (*entry.members).clone(),
+            ..self.begun.clone()
+        }
     }
 
     /// Replaces `START`. Only one task at a time may do so.
@@ -290,7 +297,7 @@ impl Replica {
             places.drain(..flushed.map_or(0, |at| at + 1));
             places.front().map_or(Seq::MAX, |(_, seq)| seq - 1).min(self.log.durable())
         };
-        self.write_start(Start { released, ..self.start_at(entry) }).await?;
+        self.write_start(Start { released, flushed: entry.last, ..self.start_at(entry) }).await?;
         self.log.release(released);
         self.unpark();
         Ok(())
@@ -335,12 +342,12 @@ impl Replica {
 
     /// Makes the next life begin with the tables of another data folder, and with the same log. This life's log must be closed.
     pub(crate) async fn switch_tables(&self, data: u64) -> Result<(), EngineError> {
-        let start = Start { data, ..self.written.borrow().clone() };
+        let start = Start { data, flushed: 0, ..self.written.borrow().clone() };
         self.write_start(start).await
     }
 
     /// Makes the next life begin at `start`, with an empty log. This life's log must be closed.
     pub(crate) async fn begin_anew_at(&self, start: Start) -> Result<(), EngineError> {
-        self.write_start(Start { released: self.log.last(), ballot: self.start().ballot, ..start }).await
+        self.write_start(Start { released: self.log.last(), ballot: self.start().ballot, flushed: 0, ..start }).await
     }
 }

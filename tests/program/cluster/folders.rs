@@ -221,6 +221,25 @@ fn a_replica_that_is_behind_keeps_its_tables_when_the_others_accept_a_loss() {
     assert!(kept().is_some_and(|kept| kept.path().join("databases/START").exists()), "{}", cluster.said());
 }
 
+#[test]
+fn a_replica_whose_tables_alone_are_set_back_stops() {
+    let mut cluster = Cluster::start();
+    let (root, older) = (cluster.data(1).join("databases"), cluster.folder.path().join("older"));
+    answers(cluster.node(0), &[("set mark 1", "+OK"), ("wait 2 0", ":2")]);
+    cluster.kill(1);
+    let mut entries = fs::read_dir(&root).expect("a folder").map(|entry| entry.expect("an entry"));
+    let tables = entries.find(|entry| entry.file_name().as_encoded_bytes().starts_with(b"data-")).expect("it has data").path();
+    copy(&tables, &older);
+    cluster.restart(1);
+    answers(cluster.node(0), &[("set mark 2", "+OK"), ("wait 2 0", ":2")]);
+    flush(&cluster, 1);
+    cluster.kill(1);
+    fs::remove_dir_all(&tables).and_then(|()| fs::rename(&older, &tables)).expect("the older ones take their place");
+    cluster.restart(1);
+    assert!(becomes(PATIENCE, || cluster.node(1).said().contains("they are older than its log")), "{}", cluster.said());
+    answers(cluster.node(1), &[("get mark", "2")]);
+}
+
 /// A snapshot writes the tables. Once `START` says so, a restart leaves the replica no entries for those that are behind.
 fn flush(cluster: &Cluster, at: usize) {
     let start = || fs::read(cluster.data(at).join("databases/START")).expect("a replica has that file");
