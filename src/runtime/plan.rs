@@ -354,7 +354,7 @@ impl StartFailure {
             other => return other,
         };
         let file = if Path::new(&file).starts_with(data) { file } else { format!("{}: {file}", data.display()) };
-        let what = format!("{what}; stop this node, and say: ringkv cluster replace {node} NEW");
+        let what = format!("{what}; stop this node, and say: ringkv cluster replace {node} NEW (in a cluster of two: cluster lost {node})");
         StartFailure::Engine(EngineError::Corrupt { file, offset, what })
     }
 }
