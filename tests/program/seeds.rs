@@ -27,7 +27,7 @@ runs! {
     slow_clients: "--crowds --seeds 16",
     native_clients: "--clients --seeds 12",
     regions: "--regions --seeds 4",
-    planted_versions_without_region: "--regions --planted version_without_region --first 13",
+    planted_versions_without_region: "--regions --planted version_without_region --first 64",
     planted_clock_not_raised: "--regions --planted clock_not_raised",
     planted_only_first_replica_owes: "--regions --planted only_first_replica_owes",
     planted_confirmed_by_one: "--regions --planted confirmed_by_one --first 18",
