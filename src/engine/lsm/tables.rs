@@ -7,6 +7,7 @@ use crate::compaction::pace::{Behind, FLUSHES_OVER, MERGES_OVER, Meter};
 use crate::compaction::pick::{Major, Policy, TreeShape};
 use crate::damage::{Care, rebuild};
 use crate::format::manifest::{Edit, Level, TableId, TableRecord};
+use crate::format::table::Header;
 use crate::format::{Identity, key_prefix_len};
 use crate::lsm::levels::{Levels, Release, TableFile, TableRef, Tree};
 use crate::lsm::manifest::Manifest;
@@ -18,6 +19,7 @@ use crate::table::writer::{TableOptions, TableWriter};
 use crate::table::{Cause, Table, TableStats};
 use crate::{EngineError, Planted, Seq, is_disk_full};
 use arrayvec::ArrayVec;
+use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::WallMs;
@@ -565,7 +567,12 @@ pub(crate) fn cache_id(id: TableId) -> u64 {
 }
 
 async fn open_table(io: &Io, identity: Identity, file: &TableFile, stats: &Rc<TableStats>) -> Result<Rc<Table>, EngineError> {
-    Table::open(io, &file.path, identity, cache_id(file.id), stats).await
+    let table = Table::open(io, &file.path, identity, cache_id(file.id), stats).await?;
+    // All checksums of another table are right, too.
+    if table.header.salt != Header::new(identity, cache_id(file.id)).salt {
+        return Err(EngineError::corrupt(&file.path.display().to_string(), 0, Malformed("a table under another's name")));
+    }
+    Ok(table)
 }
 
 /// Who numbers tables.
