@@ -102,7 +102,8 @@ impl Log {
 pub(crate) fn judge_keys(cluster: &Cluster, topology: &Topology, heard: &[bool], vitals: &BTreeMap<u64, Vitals>, view: &mut DatabasesView) {
     let upkeep = |node: u64| vitals.get(&node)?.upkeep.as_ref().filter(|_| !Planted::StatusTrustsAnswers.is_in(cluster.planted));
     let nodes = || topology.nodes().iter().zip(heard).map(|(node, is_heard)| (upkeep(node.spec.id).filter(|_| *is_heard), *is_heard));
-    let serving = Vec::from_iter(nodes().map(|(upkeep, is_heard)| is_heard && upkeep.is_none_or(|it| !it.refuses_writes)));
+    let serving =
+        Vec::from_iter(nodes().map(|(upkeep, is_heard)| is_heard && upkeep.is_none_or(|it| !it.refuses_writes || it.has_sound_cores)));
     if topology.is_founded() && (serving.contains(&false) || view.down().next().is_some()) {
         view.namespaces = namespaces(cluster, topology, &serving);
     }

@@ -269,9 +269,13 @@ pub fn vitals(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vitals {
     let is_own = |ailment: &Ailment| !matches!(ailment.cause, Cause::Unfounded | Cause::NoMember | Cause::Databases);
     let (health, ailments, mut arrears) = (&plan.registry.health, ailments(plan, now, wall_ms), Arrears::default());
     let refuses = ailments.iter().any(|ailment| matches!(ailment.cause, Cause::Stopped | Cause::DiskFull | Cause::DiskHangs));
+    let is_of_cores = plan.registry.lost().is_some()
+        || plan.registry.stopped_threads().iter().any(|(thread, _)| group_at(*thread).is_none())
+        || ailments.iter().any(|ailment| matches!(ailment.cause, Cause::DiskFull | Cause::DiskHangs));
     lock(&health.arrears).values().for_each(|of_core| arrears.add(of_core));
     let learners = lock(&health.learners).values().flatten().copied().collect();
-    let upkeep = Upkeep::new(refuses, plan.engine.care.as_ref().map(|care| care.condition()).unwrap_or_default(), arrears, learners);
+    let condition = plan.engine.care.as_ref().map(|care| care.condition()).unwrap_or_default();
+    let upkeep = Upkeep::new((refuses, refuses && !is_of_cores), condition, arrears, learners);
     Vitals { ailment: ailments.into_iter().find(is_own).map(|ailment| ailment.why), load: lock(&health.load).clone(), upkeep: Some(upkeep) }
 }
 

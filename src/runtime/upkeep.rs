@@ -13,6 +13,8 @@ use std::time::Duration;
 pub struct Upkeep {
     /// It answers, but stores nothing: its disk is full or hangs, or a core has stopped.
     pub refuses_writes: bool,
+    /// It refuses only those of a partition whose replica has stopped. Its cores still store those of quorum namespaces.
+    pub has_sound_cores: bool,
     /// See `Condition`.
     pub damaged_tables: u64,
     pub waiting_tables: u64,
@@ -26,14 +28,30 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    pub(crate) fn new(refuses_writes: bool, condition: Condition, arrears: Arrears, learners: BTreeSet<u64>) -> Upkeep {
+    pub(crate) fn new(
+        (refuses_writes, has_sound_cores): (bool, bool),
+        condition: Condition,
+        arrears: Arrears,
+        learners: BTreeSet<u64>,
+    ) -> Upkeep {
         let Condition { damaged_tables, waiting_tables, lost_ranges, first_lost, obstacle, scrub_percent, .. } = condition;
         let first_lost = first_lost.map(|lost| lost.to_string()).unwrap_or_default();
-        Upkeep { refuses_writes, damaged_tables, waiting_tables, lost_ranges, first_lost, obstacle, scrub_percent, arrears, learners }
+        Upkeep {
+            refuses_writes,
+            has_sound_cores,
+            damaged_tables,
+            waiting_tables,
+            lost_ranges,
+            first_lost,
+            obstacle,
+            scrub_percent,
+            arrears,
+            learners,
+        }
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        out.extend([self.refuses_writes.into(), self.scrub_percent.unwrap_or(u8::MAX)]);
+        out.extend([u8::from(self.refuses_writes) + u8::from(self.has_sound_cores), self.scrub_percent.unwrap_or(u8::MAX)]);
         put_bytes(out, self.first_lost.as_bytes());
         put_bytes(out, self.obstacle.as_deref().unwrap_or_default().as_bytes());
         let Arrears { oldest, unseen, owed } = &self.arrears;
@@ -45,8 +63,10 @@ impl Upkeep {
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Upkeep, Malformed> {
         let text = |reader: &mut Reader<'_>| reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        let refusal = reader.u8()?;
         Ok(Upkeep {
-            refuses_writes: reader.u8()? == 1,
+            refuses_writes: refusal > 0,
+            has_sound_cores: refusal == 2,
             scrub_percent: Some(reader.u8()?).filter(|percent| *percent <= 100),
             first_lost: text(reader)?,
             obstacle: Some(text(reader)?).filter(|why| !why.is_empty()),

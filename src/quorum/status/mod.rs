@@ -63,7 +63,8 @@ fn notes(cluster: &Cluster, Facts { topology, view, minority, me, vitals, .. }: 
     notes.extend(health::waits_for_dead(cluster, topology, vitals));
     for (node, vitals) in vitals {
         let Some(upkeep) = &vitals.upkeep else { continue };
-        notes.extend(vitals.ailment.iter().filter(|_| upkeep.refuses_writes).map(|why| format!("node {node} refuses writes: {why}")));
+        let which = if upkeep.has_sound_cores { "some writes" } else { "writes" };
+        notes.extend(vitals.ailment.iter().filter(|_| upkeep.refuses_writes).map(|why| format!("node {node} refuses {which}: {why}")));
         notes.extend(upkeep.notes(&format!("node {node}")));
     }
     notes.extend(catching_up(vitals));
