@@ -175,6 +175,12 @@ impl Record {
         !self.others.is_empty()
     }
 
+    /// Whether core 0 has had a log, in the cluster and the layout of this start.
+    pub fn has_had_log(&self, start: &Start) -> bool {
+        (self.restores, self.generation) == (start.restores.into(), start.generation)
+            && self.logs.get(&Log::Core(0).key()).is_some_and(|durable| *durable > 0)
+    }
+
     fn has_met(&self, life: &Life) -> bool {
         self.others.get(&(life.node, life.folder)).is_some_and(|it| it.met.name == life.moment.name && it.met.position > 0)
     }

@@ -13,6 +13,7 @@ use ringkv_cluster::standing::{Log, RECORD_BYTES_MAX, Record, Served, SetBack, S
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
 use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
+use ringkv_io::disk::trouble::is_of_the_medium;
 use ringkv_io::executor::signal::{all, race};
 use ringkv_io::{Boxed, Class, Io, SocketAddr};
 use ringkv_peers::dial::ask_witness;
@@ -38,6 +39,10 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How long a start tries to have its renewal decided.
 const RENEWAL_MAX: Duration = Duration::from_secs(2);
+/// A node ends if its disk fails to write the record for so long. Its witnesses could not tell later copies of its folder apart.
+const FAILING_MAX: Duration = POSITION_EVERY;
+const LOG_WAS_LONGER: Malformed =
+    Malformed("its log was longer when the node last ran, so a part of the data folder is gone or older than the rest");
 
 /// Call `open` before anything else is stored, and then `check` and `start`, before any link is wanted.
 pub struct Keeper {
@@ -55,8 +60,12 @@ impl Keeper {
         Box::pin(async move {
             let (file, stored) = read(&cluster.io, data).await?;
             let (name, restores, is_empty) = (cluster.io.random_u64(), cluster.key.restores(), cluster.engine.last() == 0);
-            *cluster.standing.lock() =
-                Standing::begin(stored, Start { node: cluster.me, name, restores, generation, is_empty, planted: cluster.planted });
+            let start = Start { node: cluster.me, name, restores, generation, is_empty, planted: cluster.planted };
+            // An empty folder begins a new record, so `check_log` would find nothing.
+            if is_empty && stored.as_ref().is_some_and(|record| record.has_had_log(&start)) {
+                return Err(EngineError::corrupt(&data.display().to_string(), 0, LOG_WAS_LONGER).into());
+            }
+            *cluster.standing.lock() = Standing::begin(stored, start);
             let mut keeper = Keeper { cluster: cluster.clone(), data: data.to_owned(), file };
             match keeper.store().await {
                 Err(error) if !error.is_disk_full() => Err(error.into()),
@@ -149,15 +158,22 @@ impl Keeper {
     /// Ends with the core, or when a refusal is stored.
     async fn keep_storing(&mut self) {
         let cluster = self.cluster.clone();
-        let (mut next_at, mut turn) = (cluster.io.now(), cluster.me as usize);
+        let (mut next_at, mut turn, mut failures) = (cluster.io.now(), cluster.me as usize, 0);
         while !cluster.is_ending() {
             let is_time = cluster.io.now() >= next_at;
             if is_time || cluster.standing.lock().is_due() {
-                if let Err(error) = self.store().await {
-                    cluster.notice(0, STANDING, || {
-                        format!("{STANDING} cannot be written, so no node that has restarted gets a link: {}", error.explain())
-                    });
+                let stored = self.store().await;
+                failures = if stored.as_ref().is_err_and(is_of_the_disk) { failures + 1 } else { 0 };
+                if let Err(error) = stored {
+                    let why = format!("{STANDING} cannot be written: {}", error.explain());
+                    if ERROR_PAUSE * failures > FAILING_MAX {
+                        return cluster.end_for(StartFailure::Other(format!("{why}; check the disk, or replace the node")));
+                    }
+                    cluster.notice(0, STANDING, || format!("{why}; so no node that has restarted gets a link"));
                     cluster.io.sleep(ERROR_PAUSE).await;
+                    if failures > 0 {
+                        continue;
+                    }
                 } else if cluster.standing.lock().set_back().is_some() && !cluster.standing.lock().is_due() {
                     return;
                 }
@@ -172,6 +188,11 @@ impl Keeper {
     }
 }
 
+/// A lack of room or of file descriptors ends by itself, and this does not.
+fn is_of_the_disk(error: &EngineError) -> bool {
+    matches!(error, EngineError::Io(error) if is_of_the_medium(error))
+}
+
 async fn store(cluster: &Cluster, file: &mut InPlace) -> Result<(), EngineError> {
     let members = Vec::from_iter(cluster.topology().nodes().iter().map(|node| node.spec.id));
     let record = cluster.standing.lock().next_record(&members);
@@ -183,6 +204,7 @@ async fn store(cluster: &Cluster, file: &mut InPlace) -> Result<(), EngineError>
 /// Call it when no core acknowledges anything more. The position rises once more, and all live members learn it. So they know every copy
 /// of the folder that was made before the stop.
 pub async fn testify_at_stop(cluster: &Rc<Cluster>) {
+    note_log(cluster, Log::Core(cluster.core()), cluster.engine.durable());
     let Some(keeper) = cluster.keeper.take().filter(|_| cluster.standing.lock().set_back().is_none()) else { return };
     let told = async {
         if store(cluster, &mut keeper.await).await.is_ok() {
@@ -215,8 +237,8 @@ pub async fn read(io: &Io, data: &Path) -> Result<(InPlace, Option<Record>), Eng
 /// # Errors
 /// Damage: the log has had more than its `last` record.
 pub fn check_log(cluster: &Cluster, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
-    let what = Malformed("its log was longer when the node last ran, so a part of the data folder is gone or older than the rest");
-    if cluster.standing.lock().lacks_records(log, last) { Err(EngineError::corrupt(&dir.display().to_string(), 0, what)) } else { Ok(()) }
+    let is_short = cluster.standing.lock().lacks_records(log, last);
+    if is_short { Err(EngineError::corrupt(&dir.display().to_string(), 0, LOG_WAS_LONGER)) } else { Ok(()) }
 }
 
 /// The next write of the record has this. Before that version, an older release may still remove a log without a word.

@@ -3,7 +3,7 @@
 use super::{databases, is_settled, partitions};
 use crate::common::cluster::{Cluster, NODES};
 use crate::common::dialogue::{answer, answers, tool_words};
-use crate::common::{PATIENCE, becomes, eventually};
+use crate::common::{BINARY, PATIENCE, becomes, eventually};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::fs::{self, File};
@@ -238,6 +238,15 @@ fn a_replica_whose_tables_alone_are_set_back_stops() {
     cluster.restart(1);
     assert!(becomes(PATIENCE, || cluster.node(1).said().contains("they are older than its log")), "{}", cluster.said());
     answers(cluster.node(1), &[("get mark", "2")]);
+    // Its cores still serve the quorum namespaces, and the status knows that.
+    let mut client = cluster.client(0, Level::Quorum);
+    (0..50u32).for_each(|key| _ = client.put(&key.to_le_bytes(), b"value").expect("a put"));
+    cluster.kill(2);
+    eventually(|| {
+        let said = cluster.node(0).run(&["cluster", "status"]).out;
+        let is_right = said.contains("refuses some writes") && said.contains("are down") && !said.contains("of namespace default");
+        if is_right { Ok(()) } else { Err(said) }
+    });
 }
 
 /// A snapshot writes the tables. Once `START` says so, a restart leaves the replica no entries for those that are behind.
@@ -319,6 +328,41 @@ fn a_counter_keeps_both_histories_of_a_folder_that_has_voted_without_a_witness()
     cluster.kill(1);
     cluster.restart(0);
     assert_eq!(count(&cluster, 0, 0), 110);
+}
+
+#[test]
+fn an_only_founder_that_has_lost_the_files_of_its_first_core_is_refused() {
+    let mut cluster = Cluster::plan(1, &[]).found();
+    cluster.client(0, Level::Quorum).put(b"key", b"value").expect("a put");
+    let stopped = cluster.nodes[0].take().expect("it runs").stop();
+    assert_eq!(stopped.code, exit::CLEAN, "{stopped:?}");
+    for folder in ["g1-s0", "tables"].map(|name| cluster.data(0).join(name)) {
+        fs::remove_dir_all(&folder).and_then(|()| fs::create_dir(&folder)).expect("its files are lost");
+    }
+    for _ in 0..2 {
+        let ended = cluster.refused(0, &[]);
+        assert!(ended.code == exit::DATA_DAMAGED && ended.err.contains("its log was longer"), "{ended:?}");
+    }
+}
+
+#[test]
+fn a_table_with_the_bytes_of_an_older_one_is_damage() {
+    let mut cluster = Cluster::start();
+    for value in [b"old", b"new"] {
+        cluster.client(0, Level::All).put(b"key", value).expect("a put");
+        cluster.snapshot(0, "flushed");
+    }
+    cluster.kill(0);
+    let tables = fs::read_dir(cluster.data(0).join("tables")).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let mut tables = Vec::from_iter(tables);
+    tables.sort();
+    let [.., older, newer] = &tables[..] else { panic!("{tables:?}") };
+    fs::copy(older, newer).expect("a table can be written");
+    match cluster.try_launch(BINARY, 0, &[]) {
+        Ok(node) => assert!(becomes(PATIENCE, || node.said().contains("under another's name")), "{}", node.said()),
+        // The table may have had the node's own records.
+        Err(ended) => assert_eq!(ended.code, exit::DATA_DAMAGED, "{ended:?}"),
+    }
 }
 
 #[test]
