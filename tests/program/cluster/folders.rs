@@ -244,7 +244,7 @@ fn a_replica_whose_tables_alone_are_set_back_stops() {
     cluster.kill(2);
     eventually(|| {
         let said = cluster.node(0).run(&["cluster", "status"]).out;
-        let is_right = said.contains("refuses some writes") && said.contains("are down") && !said.contains("of namespace default");
+        let is_right = said.contains("refuses some writes") && said.contains("no leader:") && !said.contains("of namespace default");
         if is_right { Ok(()) } else { Err(said) }
     });
 }
