@@ -78,6 +78,12 @@ impl NodeInfo {
         crate::health::all_vitals(&self.plan, io.read_clock(), io.host_wall_ms())
     }
 
+    /// No core or replica acknowledges anything more. The node still passes its clients' requests on.
+    pub fn lose_folder(&self, why: &str) {
+        self.plan.registry.lose(why);
+        self.warn(&format!("writes are refused: {why}"));
+    }
+
     pub fn care(&self) -> Option<&ringkv_engine::Care> {
         self.plan.engine.care.as_deref()
     }

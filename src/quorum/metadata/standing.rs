@@ -39,8 +39,8 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How long a start tries to have its renewal decided.
 const RENEWAL_MAX: Duration = Duration::from_secs(2);
-/// A node ends if its disk fails to write the record for so long. Its witnesses could not tell later copies of its folder apart.
-const FAILING_MAX: Duration = POSITION_EVERY;
+/// After so many failed writes of the record, the node acknowledges nothing more. Its witnesses could not tell later copies apart.
+const FAILURES_MAX: u32 = 3;
 const LOG_WAS_LONGER: Malformed =
     Malformed("its log was longer when the node last ran, so a part of the data folder is gone or older than the rest");
 
@@ -166,8 +166,8 @@ impl Keeper {
                 failures = if stored.as_ref().is_err_and(is_of_the_disk) { failures + 1 } else { 0 };
                 if let Err(error) = stored {
                     let why = format!("{STANDING} cannot be written: {}", error.explain());
-                    if ERROR_PAUSE * failures > FAILING_MAX {
-                        return cluster.end_for(StartFailure::Other(format!("{why}; check the disk, or replace the node")));
+                    if failures == FAILURES_MAX {
+                        return cluster.node.lose_folder(&format!("{why}; check the disk and restart, or replace the node"));
                     }
                     cluster.notice(0, STANDING, || format!("{why}; so no node that has restarted gets a link"));
                     cluster.io.sleep(ERROR_PAUSE).await;

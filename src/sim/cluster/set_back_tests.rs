@@ -121,13 +121,14 @@ fn a_copy_from_just_before_a_stop_is_refused() {
 }
 
 #[test]
-fn a_node_ends_if_it_cannot_raise_its_position() {
+fn a_node_acknowledges_nothing_more_if_it_cannot_raise_its_position() {
     let mut run = Run::without_faults(1, None, 3, 2);
     start(&mut run, &[OLD, WITNESS, ABSENT]);
     let machine = run.nodes[OLD].machine;
     run.world.faults(machine, |faults| faults.write_error_one_in = 1);
     run.world.run_for(Duration::from_millis(1500));
-    assert!(run.nodes[OLD].life.as_ref().is_some_and(|life| life.plan.stop.load(Ordering::Acquire)));
+    let registry = &run.nodes[OLD].life.as_ref().expect("it runs").plan.registry;
+    assert!(registry.lost().is_some_and(|why| why.contains("STANDING")) && registry.stopped_threads().len() == 2);
     run.world.end();
 }
 
