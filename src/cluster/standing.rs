@@ -228,7 +228,7 @@ pub struct Standing {
     has_witnesses: bool,
     /// As `Topology::founding` gives it. The node sets it whenever it has a topology.
     pub founding: u64,
-    /// The last node that has failed `shares_founding`. The node takes it, and reports it.
+    /// The last node of another founding that has called this one. The node takes it, and reports it.
     pub stranger: Option<u64>,
 }
 

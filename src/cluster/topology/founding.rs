@@ -58,6 +58,11 @@ impl Topology {
         if self.is_founded() { self.settings.founding.max(1) } else { 0 }
     }
 
+    /// Whether this node is the only one of the cluster.
+    pub fn has_only(&self, node: u64) -> bool {
+        matches!(self.nodes(), [only] if only.spec.id == node)
+    }
+
     /// For the topology that founds a cluster. `name` is a random number.
     #[must_use]
     pub fn named(mut self, name: u64) -> Topology {

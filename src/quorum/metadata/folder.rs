@@ -33,7 +33,7 @@ const HEAL_NEW: &str = "HEAL.new";
 /// # Errors
 /// `NeedsOrder`; of the disk.
 pub async fn take_order(io: &Io, data: &Path, founding: &Topology, node: u64) -> Result<(), StartFailure> {
-    let is_only_founder = founding.epoch() == FOUNDING_EPOCH && founding.nodes().iter().all(|founder| founder.spec.id == node);
+    let is_only_founder = founding.epoch() == FOUNDING_EPOCH && founding.has_only(node);
     let is_needed = is_only_founder && io.planted() != Some(Planted::FoundsWithoutOrder) && !exists(io, &data.join(LAYOUT)).await?;
     // An order that stayed would count when the other files are gone.
     if !is_needed && !exists(io, &data.join(ORDER)).await? {

@@ -214,11 +214,11 @@ pub async fn testify_at_stop(cluster: &Rc<Cluster>) {
     cluster.io.within(ANSWER_MAX, told).await;
 }
 
-/// A node of another founding has called this one as a member. If this one is alone, it has lost its disk and was ordered to found again.
+/// A node of another founding has called this one as a member. If this one is alone, it has lost its disk and has founded again.
 fn report_stranger(cluster: &Cluster) {
     let Some(node) = cluster.standing.lock().stranger.take() else { return };
     cluster.notice(node, "founding", || words::other_founding(&format!("that of node {node}")));
-    if cluster.topology().nodes().iter().all(|member| member.spec.id == cluster.me) {
+    if cluster.topology().has_only(cluster.me) {
         cluster.end_for(StartFailure::Contradiction(words::founded_again(cluster.me)));
     }
 }

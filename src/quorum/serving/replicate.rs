@@ -22,7 +22,7 @@ use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::Outcome;
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
 use ringkv_cluster::replica::{Held, Replica};
-use ringkv_cluster::topology::codec as topology_codec;
+use ringkv_cluster::topology::{FOUNDING_EPOCH, codec as topology_codec};
 use ringkv_engine::{Cause, PREFETCH_MAX, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
@@ -226,7 +226,10 @@ fn judge_peer(cluster: &Cluster, hello: &PeerHello, wish: Option<LinkWish>) -> R
     if (hello.cluster, hello.from, hello.to, hello.core) == (CLUSTER_UNKNOWN, ANY_NODE, ANY_NODE, 0) {
         return Ok(());
     }
-    if hello.cluster != topology.cluster() {
+    // A node without other members may have lost its disk, and have begun anew as a single node. `prove` reports a cluster that still
+    // counts on it (rule I5). Founders that wait for this node have no data yet.
+    let may_be_former_cluster = hello.epoch > FOUNDING_EPOCH && topology.has_only(me);
+    if hello.cluster != topology.cluster() && !may_be_former_cluster {
         return Err(format!(
             "this is a node of cluster {:016x}, not of {:016x}; were both founded with the same list?",
             topology.cluster(),
@@ -429,6 +432,10 @@ pub(crate) async fn prove(cluster: &Cluster, socket: &Socket, hello: &PeerHello,
     };
     if !proof.is_ok_and(|proof| cluster.key.is_proven(&transcript(true, hello, nonce), &proof)) {
         return Proven::No;
+    }
+    if hello.to == cluster.me && hello.cluster != cluster.topology().cluster() {
+        cluster.standing.lock().stranger = Some(hello.from);
+        return Proven::Gone;
     }
     let mut rest = said.split_off(FRAME_BYTES);
     let is_witness = hello.version_max >= STANDING_VERSION && ![ANY_NODE, cluster.me].contains(&hello.from);

@@ -3,7 +3,7 @@
 use super::{databases, is_settled, partitions};
 use crate::common::cluster::{Cluster, NODES};
 use crate::common::dialogue::{answer, answers, tool_words};
-use crate::common::{BINARY, PATIENCE, becomes, eventually};
+use crate::common::{BINARY, Node, PATIENCE, becomes, eventually};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::fs::{self, File};
@@ -380,4 +380,34 @@ fn an_only_founder_begins_a_cluster_once_for_each_order() {
         let ended = cluster.refused(0, &[]);
         assert!(ended.code == exit::CONFIG && ended.err.contains("FOUND") && ended.err.contains("cluster replace 1 NEW"), "{ended:?}");
     }
+}
+
+#[test]
+fn a_lost_founder_that_began_anew_as_a_single_node_ends_when_its_cluster_calls() {
+    let mut cluster = Cluster::plan(1, &[]).found();
+    (1..NODES).for_each(|at| cluster.restart(at));
+    assert!(becomes(PATIENCE, || is_settled(&mut cluster.client(0, Level::Quorum), NODES)), "{}", cluster.said());
+    eventually(|| cluster.client(0, Level::All).put(b"key", b"value"));
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.data(0)).expect("its disk is lost");
+    assert_eq!(Node::start(&cluster.data(0), &[]).stop().code, exit::CLEAN);
+    for _ in 0..2 {
+        let ended = cluster.try_launch(BINARY, 0, &[]).map_or_else(|ended| ended, Node::ends);
+        let says = ["clients may have missed those writes", "ringkv cluster replace 1 NEW"].iter().all(|it| ended.err.contains(it));
+        assert!(ended.code == exit::CONFIG && says, "{ended:?}");
+    }
+    assert!(eventually(|| cluster.client(1, Level::Quorum).get(b"key")).is_some());
+}
+
+#[test]
+fn an_only_founder_goes_on_when_founders_of_a_longer_list_call_it() {
+    let mut cluster = Cluster::plan(1, &[]).found();
+    cluster.client(0, Level::Quorum).put(b"key", b"value").expect("a put");
+    cluster.kill(0);
+    cluster.founders = 2;
+    cluster.restart(1);
+    cluster.founders = 1;
+    cluster.restart(0);
+    assert!(becomes(PATIENCE, || cluster.node(0).said().contains("were both founded with the same list")), "{}", cluster.said());
+    assert!(cluster.client(0, Level::Quorum).get(b"key").expect("a get").is_some());
 }
