@@ -10,23 +10,33 @@ const NOT_STORED: &str = "TRYAGAIN the port's choice of keys is not stored yet; 
 
 /// What the port would choose now. `None` if it has nothing to choose from, or needs no choice.
 pub fn first_choice(redis: &Redis) -> Option<PortChoice> {
+    let is_spread = match redis.first_watcher() {
+        Some(watcher) => watcher.routing().is_some_and(|routing| routing.map(0).is_some()),
+        None => redis.databases.volumes().of(0).is_some_and(|volume| !redis.databases.map(volume).is_plain()),
+    };
+    choice_if(redis, is_spread)
+}
+
+/// The same, given whether database 0 is spread.
+fn choice_if(redis: &Redis, is_spread: bool) -> Option<PortChoice> {
     let (plan, table) = (redis.common.node.redis(), redis.common.namespaces());
     if by_flags(redis).is_some() || table.port_choice().is_some() {
         return None;
     }
-    let is_spread = || match redis.first_watcher() {
-        Some(watcher) => watcher.routing().is_some_and(|routing| routing.map(0).is_some()),
-        None => redis.databases.volumes().of(0).is_some_and(|volume| !redis.databases.map(volume).is_plain()),
-    };
     match table.strict(None) {
         Some(oldest) => Some(PortChoice::Namespace(oldest.name.clone())),
-        None => (is_spread() && !plan.is_merging(0)).then_some(PortChoice::FirstDatabase),
+        None => (is_spread && !plan.is_merging(0)).then_some(PortChoice::FirstDatabase),
     }
 }
 
 /// Stores the first choice, if there is one to make.
 pub(crate) async fn store(redis: &Redis) {
-    if let Some(choice) = first_choice(redis) {
+    let mut choice = first_choice(redis);
+    // A script may have spread database 0 just before it connects.
+    if let Some(watcher) = redis.first_watcher().filter(|_| choice != choice_if(redis, true)) {
+        choice = choice_if(redis, watcher.ask_routing().await.is_some_and(|routing| routing.map(0).is_some()));
+    }
+    if let Some(choice) = choice {
         redis.node().choose_for_port(choice).await;
     }
 }

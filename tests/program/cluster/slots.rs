@@ -111,3 +111,15 @@ fn clients_of_redis_cluster_see_a_spread_database_and_its_leaders() {
     [0, 1].into_iter().for_each(|at| scan_to_end(&mut connect(&cluster, at), cursors[at], &mut seen));
     assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), ALL_KEYS);
 }
+
+#[test]
+fn the_port_shows_database_0_as_soon_as_it_is_spread() {
+    let cluster = Cluster::start();
+    answers(cluster.node(1), &[("set key value", "+OK")]);
+    assert!(connect(&cluster, 1).try_ask("get key").contains("database 0 is not spread"));
+    without_election(&cluster, |_| {
+        answers(cluster.node(1), &[("database spread 0", "+OK")]);
+        let answer = connect(&cluster, 1).try_ask("get key");
+        if answer.contains("is not spread") { Err(answer) } else { Ok(()) }
+    });
+}
