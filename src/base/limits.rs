@@ -209,6 +209,8 @@ pub const HELLO_MS_MAX: u64 = 10_000;
 pub const DEADLINE_MS_DEFAULT: u32 = 10_000;
 /// The longest deadline of a request.
 pub const DEADLINE_MS_MAX: u32 = 600_000;
+/// How long `database compare` waits for one page of one replica.
+pub const COMPARE_READ_MS_MAX: u64 = 4_000;
 /// How far the wall clocks of sound nodes may differ.
 pub const CLOCK_SKEW_MS_MAX: u64 = 500;
 /// A put's version may lie this far ahead of the wall clock of a node that gets it. Its writer's wall clock may be ahead, and the version

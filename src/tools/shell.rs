@@ -64,7 +64,11 @@ fn carry_out(request: &config::Client, credential: &[u8], out: &mut Screen<'_>, 
     }
     // For a single request, a hop costs less than a second connection.
     let single_connection = !matches!(request.word, Word::Scan { .. });
-    let mut client = connect_with(&request.target, credential, ClientConfig { single_connection, ..ClientConfig::default() })?;
+    let mut config = ClientConfig { single_connection, ..ClientConfig::default() };
+    if matches!(request.word, Word::Compare) {
+        config.request_timeout += compare::PAGE_MAX;
+    }
+    let mut client = connect_with(&request.target, credential, config)?;
     if let Some(number) = request.database {
         return database::run(&mut client.with_levels(request.target.level.unwrap_or_default()), number, &request.word, &input, out);
     }

@@ -146,7 +146,7 @@ pub(super) const STAMP: &[u8] = b"stamp";
 
 /// The words of a `NamespaceCall` or a `Catalog` may be tried again.
 pub(super) fn reads_in_namespace(words: &[&[u8]]) -> bool {
-    let others = ["siblings", "clock", "export", "policies", "functions", "routes", "commands", "max-sizes", TTL_COVERS_ALL];
+    let others = ["siblings", "clock", "export", "policies", "functions", "routes", "commands", "compare", "max-sizes", TTL_COVERS_ALL];
     let mut reads = READS.iter().chain(&others);
     words.first().is_some_and(|name| reads.any(|read| name.eq_ignore_ascii_case(read.as_bytes())))
 }

@@ -5,10 +5,10 @@
 //! that had it twice has had it all along, and another one was read in between.
 
 pub use super::listing::Position;
-use super::listing::{CATCH_UP_MAX, END, Page, Row, put_position};
+use super::listing::{END, Page, Row, put_position};
 use crate::places::namespace_of;
 use ringkv_base::codec::put_varint;
-use ringkv_base::limits::VOLUMES;
+use ringkv_base::limits::{COMPARE_READ_MS_MAX, VOLUMES};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_engine::Seq;
@@ -16,6 +16,7 @@ use ringkv_io::{Boxed, Io};
 use ringkv_peers::nodes::{LISTING, Nodes};
 use ringkv_peers::watcher::listed;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A row that expires within this time is left out, because some replicas may have reclaimed it.
 const EXPIRES_SOON_MS: u64 = 10_000;
@@ -67,7 +68,7 @@ async fn read_all(io: &Io, nodes: &Nodes, replicas: &[u64], from: Position, last
             stream.send(question).await?;
             Page::read(stream.receive().await?).ok().filter(|page| page.end > from)
         };
-        let page = io.within(2 * CATCH_UP_MAX, asked).await.flatten().ok_or(*node)?;
+        let page = io.within(Duration::from_millis(COMPARE_READ_MS_MAX), asked).await.flatten().ok_or(*node)?;
         *last = page.last.max(*last);
         pages.push(page);
     }

@@ -12,7 +12,7 @@ use crate::places::namespace_of;
 use crate::volumes::{VOLUMES_KEY, Volumes};
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::{DATABASES, VOLUMES};
+use ringkv_base::limits::{COMPARE_READ_MS_MAX, DATABASES, VOLUMES};
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, vnode_of};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
@@ -28,7 +28,7 @@ const KEY_BYTES_MAX: usize = 128 * 1024;
 /// Rows that are read at once. Keys may be long, so they are few.
 const ROWS_AT_ONCE: usize = 64;
 /// A replica that is behind catches up within this time, or does not answer.
-pub(super) const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+const CATCH_UP_MAX: Duration = Duration::from_millis(COMPARE_READ_MS_MAX / 2);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(2);
 
 /// A place in the order of all rows of an engine.

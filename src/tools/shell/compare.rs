@@ -1,9 +1,13 @@
 //! `ringkv database compare`: compares the replicas of each partition, and names the keys that differ.
 
 use super::{Failure, Screen, say, write};
-use ringkv_client::{Answer, Client, ClientError, FromData};
+use ringkv_base::limits::{COMPARE_READ_MS_MAX, RF_MAX};
+use ringkv_client::{Answer, Client, FromData};
 use ringkv_wire::command::Command;
+use std::time::Duration;
 
+/// The node may wait so long for a page. It reads each replica twice, one after the other.
+pub(super) const PAGE_MAX: Duration = Duration::from_millis(2 * RF_MAX as u64 * COMPARE_READ_MS_MAX);
 /// A node that gives no answer so many times in a row is left out. It may be changing its role.
 const TRIES: u32 = 5;
 
@@ -17,15 +21,7 @@ struct Tally {
 
 fn ask<T: FromData>(client: &mut Client, words: &[&str]) -> Result<T, Failure> {
     let words: Vec<&[u8]> = ["compare"].iter().chain(words).map(|word| word.as_bytes()).collect();
-    let mut tries = 1;
-    loop {
-        match client.command(Command::Catalog { words: words.clone().into() }) {
-            // The client takes each word of the catalog for a write. This one only reads, so it is safe to repeat.
-            Err(ClientError::Unknown { .. }) if tries < TRIES => tries += 1,
-            Err(ClientError::Unknown { .. }) => return Err(format!("the node gave no answer in {TRIES} tries")),
-            answer => return answer.and_then(Answer::to).map_err(say),
-        }
-    }
+    client.command(Command::Catalog { words: words.into() }).and_then(Answer::to).map_err(say)
 }
 
 /// Prints a line for each difference, and for each replica that is left out. Returns the sums.
