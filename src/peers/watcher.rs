@@ -123,12 +123,12 @@ impl LeaderWatcher {
         self.routing.borrow().clone()
     }
 
-    /// For the first group's watcher: the leader's table of this moment, since `routing` lags by up to `STATUS_EVERY`. None: no leader
-    /// answers, or no database is spread.
+    /// For the first group's watcher: the leader's table of this moment. It waits no longer than `routing` lags. None: no leader
+    /// answers in that time, or no database is spread.
     pub async fn ask_routing(&self) -> Option<RoutingTable> {
         let node = self.leader()?.node;
         let asked = async { read_status(self.nodes.open(node, &Purpose::Status).await.ok()?.receive().await?).ok()?.1?.routing };
-        self.io.within(SILENT_AFTER, asked).await?
+        self.io.within(STATUS_EVERY, asked).await?
     }
 
     /// For the first group's watcher: those of all other groups that are known to exist.

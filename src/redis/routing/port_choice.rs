@@ -34,7 +34,8 @@ pub(crate) async fn store(redis: &Redis) {
     let mut choice = first_choice(redis);
     // A script may have spread database 0 just before it connects.
     if let Some(watcher) = redis.first_watcher().filter(|_| choice != choice_if(redis, true)) {
-        choice = choice_if(redis, watcher.ask_routing().await.is_some_and(|routing| routing.map(0).is_some()));
+        let is_spread = watcher.ask_routing().await.is_some_and(|routing| routing.map(0).is_some());
+        choice = choice_if(redis, is_spread).or_else(|| first_choice(redis));
     }
     if let Some(choice) = choice {
         redis.node().choose_for_port(choice).await;
