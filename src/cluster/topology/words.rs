@@ -359,11 +359,13 @@ pub fn lost_disk(node: u64, epoch: u64) -> String {
 }
 
 /// Why an only member ends when the nodes of its first cluster call (rule I5).
-pub fn founded_again(node: u64) -> String {
+pub fn founded_again(node: u64, caller: u64) -> String {
     format!(
         "node-id {node}: the data folder began anew, or is from before the cluster was founded. This node has served as a second cluster, \
-         so clients may have missed those writes that the first one has, and what they wrote here is not in it. Start an empty folder \
-         under another id with --join and --standby, and say: ringkv cluster replace {node} NEW"
+         so clients may have missed those writes that the first one has, and what they wrote here is not in it. If the first cluster is \
+         no longer in use, or has removed this node, stop its node {caller} and start this one again. Otherwise start an empty folder \
+         under another id with --join and --standby, and say: ringkv cluster replace {node} NEW. In a cluster of two, say instead: ringkv \
+         cluster lost {node}"
     )
 }
 

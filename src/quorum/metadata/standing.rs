@@ -219,7 +219,7 @@ fn report_stranger(cluster: &Cluster) {
     let Some(node) = cluster.standing.lock().stranger.take() else { return };
     cluster.notice(node, "founding", || words::other_founding(&format!("that of node {node}")));
     if cluster.topology().has_only(cluster.me) {
-        cluster.end_for(StartFailure::Contradiction(words::founded_again(cluster.me)));
+        cluster.end_for(StartFailure::Contradiction(words::founded_again(cluster.me, node)));
     }
 }
 

@@ -226,20 +226,18 @@ fn judge_peer(cluster: &Cluster, hello: &PeerHello, wish: Option<LinkWish>) -> R
     if (hello.cluster, hello.from, hello.to, hello.core) == (CLUSTER_UNKNOWN, ANY_NODE, ANY_NODE, 0) {
         return Ok(());
     }
-    // A node without other members may have lost its disk, and have begun anew as a single node. `prove` reports a cluster that still
-    // counts on it (rule I5). Founders that wait for this node have no data yet.
-    let may_be_former_cluster = hello.epoch > FOUNDING_EPOCH && topology.has_only(me);
-    if hello.cluster != topology.cluster() && !may_be_former_cluster {
+    let is_ours = hello.cluster == topology.cluster();
+    if !is_ours && !may_be_former_cluster(cluster, hello) {
         return Err(format!(
             "this is a node of cluster {:016x}, not of {:016x}; were both founded with the same list?",
             topology.cluster(),
             hello.cluster
         ));
     }
-    if hello.version_max < topology.version() {
+    if is_ours && hello.version_max < topology.version() {
         return Err(format!("the cluster is at version {}, which this node's release does not know", topology.version()));
     }
-    if hello.vnodes != topology.vnodes() {
+    if is_ours && hello.vnodes != topology.vnodes() {
         return Err(format!("this cluster has {} vnodes, not {}, and keeps them for its life", topology.vnodes(), hello.vnodes));
     }
     if hello.to != me {
@@ -256,6 +254,12 @@ fn judge_peer(cluster: &Cluster, hello: &PeerHello, wish: Option<LinkWish>) -> R
         return Err(format!("this node has {} cores, and core {} is wanted", cluster.node.cores, hello.core));
     }
     Ok(())
+}
+
+/// A single node needs no order to found a cluster, although its folder may stand for a lost disk. So it hears a founded cluster out, and
+/// `prove` reports that the cluster still counts on it (rule I5).
+fn may_be_former_cluster(cluster: &Cluster, hello: &PeerHello) -> bool {
+    cluster.may_have_been_single && cluster.topology().has_only(cluster.me) && hello.epoch > FOUNDING_EPOCH
 }
 
 /// In a task, reads the record's place from disk, then checks and stores the record, and answers.

@@ -390,7 +390,7 @@ fn a_lost_founder_that_began_anew_as_a_single_node_ends_when_its_cluster_calls()
     eventually(|| cluster.client(0, Level::All).put(b"key", b"value"));
     cluster.kill(0);
     fs::remove_dir_all(cluster.data(0)).expect("its disk is lost");
-    assert_eq!(Node::start(&cluster.data(0), &[]).stop().code, exit::CLEAN);
+    assert_eq!(Node::start(&cluster.data(0), &["--vnodes", "128"]).stop().code, exit::CLEAN);
     for _ in 0..2 {
         let ended = cluster.try_launch(BINARY, 0, &[]).map_or_else(|ended| ended, Node::ends);
         let says = ["clients may have missed those writes", "ringkv cluster replace 1 NEW"].iter().all(|it| ended.err.contains(it));
@@ -399,15 +399,27 @@ fn a_lost_founder_that_began_anew_as_a_single_node_ends_when_its_cluster_calls()
     assert!(eventually(|| cluster.client(1, Level::Quorum).get(b"key")).is_some());
 }
 
-#[test]
-fn an_only_founder_goes_on_when_founders_of_a_longer_list_call_it() {
-    let mut cluster = Cluster::plan(1, &[]).found();
-    cluster.client(0, Level::Quorum).put(b"key", b"value").expect("a put");
-    cluster.kill(0);
-    cluster.founders = 2;
-    cluster.restart(1);
+/// Node 2 has the list of two founders, and calls node 1. That one is an only founder, and refuses the call.
+fn assert_only_founder_goes_on(mut cluster: Cluster) {
     cluster.founders = 1;
     cluster.restart(0);
     assert!(becomes(PATIENCE, || cluster.node(0).said().contains("were both founded with the same list")), "{}", cluster.said());
-    assert!(cluster.client(0, Level::Quorum).get(b"key").expect("a get").is_some());
+    eventually(|| cluster.client(0, Level::Quorum).put(b"key", b"value"));
+}
+
+#[test]
+fn a_single_node_grows_although_founders_of_a_longer_list_wait_for_it() {
+    let mut cluster = Cluster::plan(2, &[]);
+    assert_eq!(Node::start(&cluster.data(0), &[]).stop().code, exit::CLEAN);
+    cluster.restart(1);
+    assert_only_founder_goes_on(cluster);
+}
+
+#[test]
+fn an_ordered_founding_goes_on_although_another_cluster_knows_its_address() {
+    let mut cluster = Cluster::plan(2, &[]).found();
+    cluster.kill(0);
+    let data = cluster.data(0);
+    fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).and_then(|()| fs::write(data.join("FOUND"), "")).expect("an order");
+    assert_only_founder_goes_on(cluster);
 }
