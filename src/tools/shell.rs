@@ -62,13 +62,7 @@ fn carry_out(request: &config::Client, credential: &[u8], out: &mut Screen<'_>, 
             "{flag} is sent to {host}:{port} as a word of the command; flags stand before it: ringkv call {flag} ... COMMAND"
         ));
     }
-    // For a single request, a hop costs less than a second connection.
-    let single_connection = !matches!(request.word, Word::Scan { .. });
-    let mut config = ClientConfig { single_connection, ..ClientConfig::default() };
-    if matches!(request.word, Word::Compare) {
-        config.request_timeout += compare::PAGE_MAX;
-    }
-    let mut client = connect_with(&request.target, credential, config)?;
+    let mut client = connect_with(&request.target, credential, config_for(&request.word))?;
     if let Some(number) = request.database {
         return database::run(&mut client.with_levels(request.target.level.unwrap_or_default()), number, &request.word, &input, out);
     }
@@ -123,6 +117,15 @@ fn carry_out(request: &config::Client, credential: &[u8], out: &mut Screen<'_>, 
         Word::Cluster { words } => cluster::run(&mut client, words, request.json, code)?,
     };
     write(out.out, format!("{}\n", text.trim_end()).as_bytes())
+}
+
+fn config_for(word: &Word) -> ClientConfig {
+    // For a single request, a hop costs less than a second connection.
+    let mut config = ClientConfig { single_connection: !matches!(word, Word::Scan { .. }), ..ClientConfig::default() };
+    if matches!(word, Word::Compare) {
+        config.request_timeout += compare::PAGE_MAX;
+    }
+    config
 }
 
 /// Where answers go.
