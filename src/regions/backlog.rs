@@ -1,7 +1,8 @@
 //! Rules S3 and S5: what one core owes to the sinks of its namespaces.
 //!
-//! Each sink has a *lane* for each vnode. A lane has a queue of cells, and *marks* that stand for cells which only the tables have. Each
-//! debt has a number, so a *barrier* is the last number at some moment. A mark has the number of the oldest debt that it stands for.
+//! Each sink has a *lane* for each vnode that has owed it something (O4). A lane has a queue of cells, and *marks* that stand for cells
+//! which only the tables have. Each debt has a number, so a *barrier* is the last number at some moment. A mark has the number of the
+//! oldest debt that it stands for.
 //!
 //! Call `set_lanes` when sinks or owners change, and `owe` for each stored cell. A reader's turn is `confirm`, `scans`, and `take`.
 
@@ -72,8 +73,6 @@ pub struct ScanStep {
 
 #[derive(Default)]
 struct Lane {
-    /// How many owners the vnode has.
-    owners: usize,
     queue: VecDeque<Debt>,
     scan: Option<Scan>,
     /// A scan under way may have passed these cells, so they get the next one.
@@ -123,6 +122,8 @@ struct Account {
     namespace: NamespaceId,
     sink: u64,
     kind: SinkKind,
+    /// How many owners each vnode has. It is 0 if this core is none of them.
+    owners: Vec<u8>,
     lanes: BTreeMap<u32, Lane>,
     /// The lanes that have cells in their queues, and those that have marks.
     queued: BTreeSet<u32>,
@@ -137,6 +138,15 @@ struct Account {
 }
 
 impl Account {
+    fn owns(&self, vnode: u32) -> bool {
+        self.owners.get(vnode as usize).is_some_and(|owners| *owners > 0)
+    }
+
+    fn owe_all(&mut self, vnode: u32, from: Version) {
+        self.lanes.entry(vnode).or_default().add_mark(Mark::of_all_from(from));
+        self.marked.insert(vnode);
+    }
+
     fn spill(&mut self, is_due: impl Fn(&Lane) -> bool, planted: Option<Planted>, now_ms: WallMs) {
         for vnode in self.queued.clone() {
             if let Some(lane) = self.lanes.get_mut(&vnode).filter(|lane| is_due(lane)) {
@@ -190,47 +200,31 @@ impl Backlog {
         self.accounts.retain(|account| is_kept(account.namespace));
     }
 
-    /// Sets the sinks of a namespace, and the vnodes that this core owns, each with its number of owners. A new lane owes all from
-    /// `mark(sink, vnode)` on. So does one whose number of owners has changed, because its replica now stands for others.
+    /// Sets the sinks of a namespace. `owners` has the number of owners of each vnode, or 0 if this core is none of them. A new vnode owes
+    /// all from `mark(sink, vnode)` on. So does one whose number of owners has changed, because its replica now stands for others.
     pub fn set_lanes(
         &mut self,
         namespace: NamespaceId,
         sinks: &[(u64, SinkKind)],
-        vnodes: &[(u32, usize)],
+        owners: &[u8],
         mark: impl Fn(u64, u32) -> Option<Version>,
     ) {
         self.accounts.retain(|account| account.namespace != namespace || sinks.contains(&(account.sink, account.kind)));
         for &(sink, kind) in sinks {
             if self.account(namespace, sink).is_none() {
-                let (lanes, queued, marked) = Default::default();
-                self.accounts.push(Account {
-                    namespace,
-                    sink,
-                    kind,
-                    lanes,
-                    queued,
-                    marked,
-                    turn: 0,
-                    bytes: 0,
-                    taken_ms: 0,
-                    is_away: false,
-                });
+                let (owners, lanes, queued, marked, turn, bytes, taken_ms, is_away) = Default::default();
+                self.accounts.push(Account { namespace, sink, kind, owners, lanes, queued, marked, turn, bytes, taken_ms, is_away });
             }
             let account = self.account(namespace, sink).expect("just added");
-            let mut before = std::mem::take(&mut account.lanes);
-            for &(vnode, owners) in vnodes {
-                let lane = account.lanes.entry(vnode).or_insert(before.remove(&vnode).unwrap_or_default());
-                if std::mem::replace(&mut lane.owners, owners) != owners
-                    && let Some(version) = mark(sink, vnode)
-                {
-                    lane.add_mark(Mark::of_all_from(version));
-                    account.marked.insert(vnode);
+            let before = std::mem::replace(&mut account.owners, owners.to_vec());
+            for (vnode, &count) in (0..).zip(owners).filter(|(vnode, count)| before.get(*vnode as usize) != Some(count)) {
+                if count > 0 {
+                    mark(sink, vnode).into_iter().for_each(|from| account.owe_all(vnode, from));
+                } else if let Some(gone) = account.lanes.remove(&vnode) {
+                    account.bytes -= gone.queued_bytes();
+                    account.queued.remove(&vnode);
+                    account.marked.remove(&vnode);
                 }
-            }
-            for (vnode, gone) in before {
-                account.bytes -= gone.queued_bytes();
-                account.queued.remove(&vnode);
-                account.marked.remove(&vnode);
             }
         }
     }
@@ -249,8 +243,8 @@ impl Backlog {
         let (stored_ms, mut encoded) = (self.read_clock(now_ms), None::<Rc<[u8]>>);
         let (version, is_tombstone) = (cell.record.newest(), cell.record.body == Body::Tombstone);
         self.last += 1;
-        for account in self.accounts.iter_mut().filter(|account| account.namespace == namespace) {
-            let Some(lane) = account.lanes.get_mut(&vnode) else { continue };
+        for account in self.accounts.iter_mut().filter(|account| account.namespace == namespace && account.owns(vnode)) {
+            let lane = account.lanes.entry(vnode).or_default();
             if account.is_away {
                 if lane.waiting.is_none() {
                     account.marked.insert(vnode);
@@ -279,11 +273,8 @@ impl Backlog {
 
     /// Cells of a vnode were stored in bulk. All from `mark(sink)` on are owed.
     pub fn owe_all(&mut self, (namespace, vnode): (NamespaceId, u32), mark: impl Fn(u64) -> Version) {
-        for account in self.accounts.iter_mut().filter(|account| account.namespace == namespace) {
-            if let Some(lane) = account.lanes.get_mut(&vnode) {
-                lane.add_mark(Mark::of_all_from(mark(account.sink)));
-                account.marked.insert(vnode);
-            }
+        for account in self.accounts.iter_mut().filter(|account| account.namespace == namespace && account.owns(vnode)) {
+            account.owe_all(vnode, mark(account.sink));
         }
     }
 
@@ -377,19 +368,19 @@ impl Backlog {
         Some(taken)
     }
 
-    fn lanes_of(&self, (namespace, vnode): (NamespaceId, u32), kind: Option<SinkKind>) -> impl Iterator<Item = Option<&Lane>> {
-        let is_meant = move |account: &&Account| account.namespace == namespace && kind.is_none_or(|kind| kind == account.kind);
-        self.accounts.iter().filter(is_meant).map(move |account| account.lanes.get(&vnode))
+    fn accounts_of(&self, namespace: NamespaceId, kind: Option<SinkKind>) -> impl Iterator<Item = &Account> {
+        self.accounts.iter().filter(move |account| account.namespace == namespace && kind.is_none_or(|kind| kind == account.kind))
     }
 
     /// Whether this replica owns the vnode, and has passed a barrier for all sinks, or for those of one kind.
-    pub fn has_passed(&self, pair: (NamespaceId, u32), barrier: u64, kind: Option<SinkKind>) -> bool {
-        self.lanes_of(pair, kind).all(|lane| lane.is_some_and(|lane| lane.oldest(0).is_none_or(|(number, _)| number > barrier)))
+    pub fn has_passed(&self, (namespace, vnode): (NamespaceId, u32), barrier: u64, kind: Option<SinkKind>) -> bool {
+        let oldest = |account: &Account| account.lanes.get(&vnode)?.oldest(0);
+        self.accounts_of(namespace, kind).all(|account| account.owns(vnode) && oldest(account).is_none_or(|(number, _)| number > barrier))
     }
 
     /// All sinks have what this replica stored of a vnode before this time.
-    pub fn passed_ms(&self, pair: (NamespaceId, u32)) -> WallMs {
-        self.lanes_of(pair, None).filter_map(|lane| Some(lane?.oldest(0)?.1)).min().unwrap_or(WallMs::MAX)
+    pub fn passed_ms(&self, (namespace, vnode): (NamespaceId, u32)) -> WallMs {
+        self.accounts_of(namespace, None).filter_map(|account| Some(account.lanes.get(&vnode)?.oldest(0)?.1)).min().unwrap_or(WallMs::MAX)
     }
 
     pub fn owed(&self, namespace: NamespaceId, sink: u64) -> Owed {
@@ -406,4 +397,22 @@ impl Backlog {
 
 fn is_wanted(take: &Take, vnode: u32) -> bool {
     take.part.has(vnode) && take.skipped.binary_search(&vnode).is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_vnode_that_has_owed_something_has_a_lane() {
+        let (mut backlog, sinks, mut owners) = (Backlog::new(1 << 20, None), [(7, SinkKind::Archive)], vec![3; 4096]);
+        owners[2] = 0;
+        backlog.set_lanes(1, &sinks, &owners, |_, vnode| (vnode == 1).then_some(Version::ZERO));
+        [2, 3].into_iter().for_each(|vnode| backlog.owe_all((1, vnode), |_| Version::ZERO));
+        assert!(backlog.accounts[0].lanes.keys().eq(&[1, 3]));
+        assert_eq!([0, 1, 2].map(|vnode| backlog.has_passed((1, vnode), backlog.barrier(), None)), [true, false, false]);
+        (owners[0], owners[1]) = (2, 0);
+        backlog.set_lanes(1, &sinks, &owners, |_, _| Some(Version::ZERO));
+        assert!(backlog.accounts[0].lanes.keys().eq(&[0, 3]) && backlog.owed(1, 7).scans == 2);
+    }
 }

@@ -108,7 +108,7 @@ fn only_readers_that_were_silent_for_a_day_are_dropped() {
 
 fn backlog(bytes_max: usize, kind: SinkKind) -> (Backlog, Take) {
     let mut backlog = Backlog::new(bytes_max, None);
-    backlog.set_lanes(PAIR.0, &[(SINK, kind)], &[(PAIR.1, 3)], |_, _| None);
+    backlog.set_lanes(PAIR.0, &[(SINK, kind)], &[3; PAIR.1 as usize + 1], |_, _| None);
     (backlog, Take { namespace: PAIR.0, sink: SINK, bytes_max: 1 << 20, ..Take::default() })
 }
 

@@ -131,16 +131,18 @@ impl Sinks {
         for (&namespace, ties) in all.range(ids.clone()) {
             let owed = Vec::from_iter(ties.sinks.iter().filter(|sink| sink.kind != SinkKind::Loader).map(|sink| (sink.id, sink.kind)));
             let is_ours = |vnode: &u32| self.owner(self.first_token(*vnode)) == self.core() && self.ring.has_copy(namespace, *vnode);
-            let with_owners = |vnode| (vnode, topology.replicas(vnode, self.ring.rf(namespace)).owners.len());
-            let vnodes = Vec::from_iter((0..topology.vnodes()).filter(is_ours).map(with_owners));
+            let count = |vnode| if is_ours(&vnode) { topology.replicas(vnode, self.ring.rf(namespace)).owners.len() as u8 } else { 0 };
+            let owners = Vec::from_iter((0..topology.vnodes()).map(count));
+            // A scan of any other vnode would find nothing.
+            let has_cells = |vnode| self.engine.newest_version(namespace, vnode).is_some() || self.engine.has_lost_in(namespace, vnode);
             let before = self.ties(namespace);
             let mark = |id, vnode| {
-                let sink = ties.sink(id).filter(|_| !forgets)?;
+                let sink = ties.sink(id).filter(|_| !forgets && has_cells(vnode))?;
                 // No session has waited for a sink that this replica did not know.
                 let is_new = self.has_started.get() && before.as_ref().is_none_or(|before| before.sink(id).is_none());
                 Some(if is_new && sink.owes_all { Version::ZERO } else { ties.mark(sink, self.engine.marks(namespace, vnode).floor) })
             };
-            backlog.set_lanes(namespace, &owed, &vnodes, mark);
+            backlog.set_lanes(namespace, &owed, &owners, mark);
         }
         *self.ties.borrow_mut() = all;
         self.confirmed.raise();
