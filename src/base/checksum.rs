@@ -1,6 +1,7 @@
 //! Checksums and hashes: xxh3 for both. Checksums guard against rot and torn writes, not against an enemy.
 
-use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
+pub use xxhash_rust::xxh3::Xxh3Default;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The checksum of a block of bytes on disk or in a peer frame.
 #[inline]

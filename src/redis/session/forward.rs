@@ -359,7 +359,7 @@ impl Dispatcher {
             let sent = lanes.send_at(departure, group, job.clone());
             self.client.conn.begin_request();
             let outcome = if covered == Some(TAKES_PIECES) {
-                Some(Box::pin(self.responder.relay(&sent, &mut reserved)).await)
+                Some(Box::pin(self.responder.relay(sent.clone(), &mut reserved)).await)
             } else {
                 within(&io, until, self.attend(row, group, &sent, &mut reserved)).await
             };

@@ -1,13 +1,15 @@
 //! Sends a large reply in pieces, as fast as its client reads: see `ringkv_keyspace::readers::streamed`.
 //!
 //! In a cluster, the leader first gives such a read back, because the replies of a round keep their order. The session then sends it as a
-//! job of its own, with the allowance `TAKES_PIECES`, and passes the pieces on. If that leader is lost meanwhile, the connection ends.
+//! job of its own, with the allowance `TAKES_PIECES`, and passes the pieces on. If that leader goes meanwhile, the next one runs the
+//! read again. The client gets the rest of the new reply if that begins with what it has got. Otherwise the connection ends.
 
 use super::output::End;
 use super::responder::Responder;
 use crate::client::{Port, Wants};
 use crate::jobs::lanes::Sent;
 use crate::jobs::{Cancel, Outcome, Unanswered};
+use ringkv_base::checksum::Xxh3Default;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_io::executor::signal::{Either, either};
@@ -22,6 +24,9 @@ use std::time::Duration;
 /// A client that takes no piece for this long is disconnected, as by `repl-timeout` of Redis.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
+/// A read is repeated so often without a new byte for its client, each time after this pause.
+const RESUMES_MAX: usize = 4;
+const RESUME_PAUSE: Duration = Duration::from_millis(100);
 /// `Arrived` pays for so many bytes at a time.
 const ARRIVED_STEP_BYTES: usize = 64 * 1024;
 
@@ -122,25 +127,82 @@ impl Responder {
     }
 
     /// Waits for a job with the allowance `TAKES_PIECES`, and passes its pieces on. They need nothing of the `reserved` room.
-    pub(super) async fn relay(&mut self, sent: &Sent, reserved: &mut Option<Lease>) -> Outcome {
-        let mut has_begun = false;
+    pub(super) async fn relay(&mut self, mut sent: Rc<Sent>, reserved: &mut Option<Lease>) -> Outcome {
+        let (io, mut passed) = (self.redis.common.io.clone(), Passed::default());
+        let mut resumed = None;
         self.output.give();
         loop {
             sent.changed.until(|| sent.is_over() || sent.has_piece()).await;
-            let Some(piece) = sent.take_piece() else { break };
-            (has_begun, *reserved) = (true, None);
-            if Box::pin(self.send_piece(piece)).await.is_err() {
-                sent.cancel(Cancel::Gone);
-                self.drop_reader();
+            if let Some(piece) = sent.take_piece() {
+                *reserved = None;
+                if self.pass_on(&mut passed, piece).await.is_none() {
+                    sent.cancel(Cancel::Gone);
+                    return Err(Unanswered::Unknown);
+                }
+                continue;
+            }
+            match sent.outcome().await {
+                outcome if passed.bytes == 0 => return outcome,
+                Ok(answered) if answered.replies.bytes == REPLY_END => {
+                    return passed.repeated.map_or(Ok(answered), |_| Err(Unanswered::Unknown));
+                }
+                // A leader without room for a stream sends the reply in one piece.
+                Ok(mut answered) if matches!(passed.repeated, Some((0, _))) && answered.replies.bytes.ends_with(REPLY_END) => {
+                    let mut rest = std::mem::take(&mut answered.replies.bytes);
+                    (answered.replies.bytes, answered.replies.ends) = (rest.split_off(rest.len() - REPLY_END.len()), vec![REPLY_END.len()]);
+                    let is_whole = self.pass_on(&mut passed, rest).await.is_some() && passed.repeated.is_none();
+                    return if is_whole { Ok(answered) } else { Err(Unanswered::Unknown) };
+                }
+                _ => {}
+            }
+            resumed.take_if(|(bytes, _)| *bytes < passed.bytes);
+            let (_, tries) = resumed.get_or_insert((passed.bytes, 0));
+            *tries += 1;
+            if *tries > RESUMES_MAX {
                 return Err(Unanswered::Unknown);
             }
+            io.sleep(RESUME_PAUSE).await;
+            passed.repeated = Some(Default::default());
+            let job = sent.job(io.now());
+            sent = self.lanes().send(job.pinned_group().unwrap_or_else(|| self.redis.group_for(&job.commands)), job);
         }
-        match sent.outcome().await {
-            Ok(answered) if answered.replies.bytes == REPLY_END => Ok(answered),
-            // Nothing else may follow a part of a reply.
-            _ if has_begun => Err(Unanswered::Unknown),
-            outcome => outcome,
+    }
+
+    /// None: the client has gone, or the reply differs from what it has got.
+    async fn pass_on(&mut self, passed: &mut Passed, mut piece: Vec<u8>) -> Option<()> {
+        passed.keep_new(&mut piece)?;
+        let is_sent = piece.is_empty() || Box::pin(self.send_piece(piece)).await.is_ok();
+        if !is_sent {
+            self.drop_reader();
         }
+        is_sent.then_some(())
+    }
+}
+
+/// What a client has got of a reply.
+#[derive(Default)]
+struct Passed {
+    bytes: usize,
+    hasher: Xxh3Default,
+    /// What another run of the read has given, until that is as much.
+    repeated: Option<(usize, Xxh3Default)>,
+}
+
+impl Passed {
+    /// Cuts off what the client has got already. None: that was different.
+    fn keep_new(&mut self, piece: &mut Vec<u8>) -> Option<()> {
+        if let Some((bytes, hasher)) = &mut self.repeated {
+            let known = piece.len().min(self.bytes - *bytes);
+            hasher.update(piece.drain(..known).as_slice());
+            *bytes += known;
+            if *bytes == self.bytes {
+                (hasher.digest128() == self.hasher.digest128()).then_some(())?;
+                self.repeated = None;
+            }
+        }
+        self.hasher.update(piece);
+        self.bytes += piece.len();
+        Some(())
     }
 }
 

@@ -62,15 +62,14 @@ fn a_streamed_reply_equals_that_of_a_transaction_and_keeps_its_place_in_a_pipeli
     });
 }
 
-#[test]
-#[ignore = "full tier"]
-fn a_reply_that_loses_its_leader_ends_the_connection_and_nothing_follows_it() {
+/// Clients begin to read 20 MB, `write` runs, and their leader is killed. `check` gets the value's bytes that each other node has sent.
+fn lose_leader_in_a_reply(write: &'static str, check: fn(&[u8])) {
     with_filled_cluster(|mut cluster| {
         let ports = [0, 1, 2].map(|node| cluster.redis_port(node));
         let open = |port| {
             cluster.spawn(async move |io| {
                 let socket = io.connect(port).await.unwrap();
-                io.send(&socket, encoded(&lines(&["get {a}sparse", "ping"]))).await.unwrap();
+                io.send(&socket, encoded(&lines(&["get {a}sparse", "ping", "quit"]))).await.unwrap();
                 io.sleep(Duration::from_secs(10)).await;
                 let mut bytes = Vec::new();
                 while let Ok(Some(chunk)) = io.receive_chunk(&socket).await {
@@ -82,12 +81,27 @@ fn a_reply_that_loses_its_leader_ends_the_connection_and_nothing_follows_it() {
         let readers = ports.map(open);
         cluster.pass(5);
         let leader = (0..3).find(|node| cluster.run.figure(*node, "replies_streamed_total") == 3).expect("one leader streams to all");
+        assert_eq!(talk(&cluster, leader, async move |talk, _| talk.ask(&lines(&[write])).await), [[":20000003"]]);
         cluster.kill(leader);
         cluster.pass(30);
         for reader in readers.iter().enumerate().filter(|(node, _)| *node != leader).map(|(_, reader)| reader) {
             let bytes = reader.take_result().expect("the connection has ended");
-            let body = bytes.strip_prefix(b"$20000003\r\n").expect("the reply has begun");
-            assert!(body.len() < 20_000_000 && body.iter().all(|byte| *byte == 0));
+            check(bytes.strip_prefix(b"$20000003\r\n").expect("the reply has begun"));
         }
     });
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_next_leader_goes_on_with_a_reply_whose_beginning_is_unchanged() {
+    lose_leader_in_a_reply("setrange {a}sparse 20000000 new", |bytes| {
+        let (hole, end) = bytes.split_at_checked(20_000_000).expect("the reply is whole");
+        assert!(hole.iter().all(|byte| *byte == 0) && end == b"new\r\n+PONG\r\n+OK\r\n");
+    });
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_reply_that_has_changed_and_loses_its_leader_ends_the_connection_and_nothing_follows_it() {
+    lose_leader_in_a_reply("setrange {a}sparse 0 new", |bytes| assert!(bytes.len() < 20_000_000 && bytes.iter().all(|byte| *byte == 0)));
 }
