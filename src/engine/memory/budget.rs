@@ -20,7 +20,7 @@ const CACHE_FACTOR: usize = 4;
 /// A node by itself holds so many copies of a large value. Its caches keep 1 / `LEAST_PART` of their size.
 const VALUE_COPIES: usize = 7;
 const LEAST_PART: usize = 8;
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// What an engine does, and what it could use.
 #[derive(Clone, Debug)]
@@ -205,6 +205,13 @@ mod tests {
             io.sleep(LARGE_HOLDS + LOOK_EVERY).await;
             fill().await;
             assert_eq!(engine.stats().cells.entries, 3_000);
+
+            io.expect_in_flight(1 << 20);
+            io.sleep(Duration::from_millis(10)).await;
+            assert!(cached() <= CACHE_BYTES / LEAST_PART);
+            io.sleep(Duration::from_secs(2)).await;
+            fill().await;
+            assert_eq!(engine.stats().cells.entries, 3_000, "two seconds after a burst, the caches are as large as before");
         });
     }
 }

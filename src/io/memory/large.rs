@@ -10,11 +10,16 @@ use std::time::Duration;
 const USUAL_BYTES: usize = 3 << 20;
 /// A larger one counts for this long.
 pub const LARGE_HOLDS: Duration = Duration::from_secs(600);
+/// Many small requests come and go faster. If caches stayed small after them, a node would stay slow after an overload.
+pub const IN_FLIGHT_HOLDS: Duration = Duration::from_secs(1);
+
+/// The most bytes above the usual size, and until when they count.
+type Excess = Cell<(usize, Mono)>;
 
 #[derive(Default)]
 pub(crate) struct Large {
-    excess_bytes: Cell<usize>,
-    until: Cell<Mono>,
+    of_values: Excess,
+    in_flight: Excess,
     grown: Signal,
 }
 
@@ -22,19 +27,33 @@ impl Io {
     /// Says that this core is about to hold a value, a request or a message of this size.
     #[inline]
     pub fn expect_value(&self, bytes: usize) {
-        if bytes > USUAL_BYTES && bytes - USUAL_BYTES >= self.large_excess_bytes() {
-            let large = &self.inner.large;
-            if bytes - USUAL_BYTES > self.large_excess_bytes() {
-                large.grown.raise();
-            }
-            large.excess_bytes.set(bytes - USUAL_BYTES);
-            large.until.set(self.now().plus(LARGE_HOLDS));
+        if bytes > USUAL_BYTES {
+            self.raise_excess(&self.inner.large.of_values, bytes - USUAL_BYTES, LARGE_HOLDS);
         }
+    }
+
+    /// Makes as much room for bytes in flight as for a value that exceeds the usual size by so much. Repeat it while they are there.
+    pub fn expect_in_flight(&self, excess_bytes: usize) {
+        self.raise_excess(&self.inner.large.in_flight, excess_bytes, IN_FLIGHT_HOLDS);
+    }
+
+    fn raise_excess(&self, excess: &Excess, bytes: usize, holds: Duration) {
+        if bytes > self.large_excess_bytes() {
+            self.inner.large.grown.raise();
+        }
+        if bytes >= self.bytes_of(excess) {
+            excess.set((bytes, self.now().plus(holds)));
+        }
+    }
+
+    fn bytes_of(&self, excess: &Excess) -> usize {
+        let (bytes, until) = excess.get();
+        if self.now() < until { bytes } else { 0 }
     }
 
     /// By how much the largest recent value exceeds the usual size.
     pub fn large_excess_bytes(&self) -> usize {
-        if self.now() < self.inner.large.until.get() { self.inner.large.excess_bytes.get() } else { 0 }
+        self.bytes_of(&self.inner.large.of_values).max(self.bytes_of(&self.inner.large.in_flight))
     }
 
     /// Waits until that is above `bytes`.

@@ -14,11 +14,10 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 /// A node holds so many bytes in flight beside full caches. Beyond that, the caches shrink in steps.
-const BESIDE_CACHES_BYTES: usize = 24 << 20;
+const BESIDE_CACHES_BYTES: usize = 16 << 20;
 const SHRINK_STEP_BYTES: usize = 4 << 20;
-/// `Io::expect_value` frees at least so many times the bytes of a value above the usual size.
+/// `Io::expect_in_flight` frees at least so many times its bytes.
 const VALUE_COPIES: usize = 7;
-const VALUE_BYTES_USUAL: usize = 3 << 20;
 /// A connection with its session, while that blocks or uses its free allowance.
 const CONNECTION_BYTES: usize = 20 * 1024;
 
@@ -155,9 +154,16 @@ impl Account {
         report.count(&LIMIT, &[], self.limit() as u64);
     }
 
-    /// Makes the caches shrink for all that is held, and for the connections. That lasts ten minutes.
+    /// Makes the caches shrink for all that is held, and for the connections. Call it twice a second.
     pub fn make_room(&self) {
         self.shrink_caches(&self.ledger.borrow());
+    }
+
+    /// Makes the caches give up so much more, because the process has grown by what no account knows. Call it twice a second.
+    pub fn make_room_for(&self, bytes: usize) {
+        if let Some((io, _)) = &self.caches {
+            io.expect_in_flight(bytes / VALUE_COPIES);
+        }
     }
 
     pub(crate) fn count_connections(&self, change: isize) {
@@ -171,7 +177,7 @@ impl Account {
         let fixed = CONNECTION_BYTES * self.connections.get();
         if let Some((io, beside)) = self.caches.as_ref().filter(|(_, beside)| fixed + COPIES_MAX * ledger.held() > *beside) {
             let bytes = fixed + Stage::ALL.into_iter().map(|stage| copies(stage) * ledger.held_in(stage)).sum::<usize>();
-            io.expect_value(VALUE_BYTES_USUAL + bytes.saturating_sub(*beside).next_multiple_of(SHRINK_STEP_BYTES) / VALUE_COPIES);
+            io.expect_in_flight(bytes.saturating_sub(*beside).next_multiple_of(SHRINK_STEP_BYTES) / VALUE_COPIES);
         }
     }
 

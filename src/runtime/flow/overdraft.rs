@@ -49,6 +49,8 @@ pub struct Overdraft {
     queue: Mutex<VecDeque<u64>>,
     overdrafts: AtomicU64,
     refusals: AtomicU64,
+    /// What the caches of all cores must give up, so that the process stays within its bound. The main thread measures it.
+    pub owed_bytes: AtomicU64,
 }
 
 impl std::fmt::Debug for Overdraft {

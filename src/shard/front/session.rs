@@ -33,6 +33,7 @@ use ringkv_wire::native::{Form, decode_request, encode_reply, put_goodbye};
 use ringkv_wire::peer_hello;
 use ringkv_wire::peer_hello::PeerHello;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Accepts connections until the shard closes.
@@ -416,6 +417,8 @@ pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
     let (common, now) = (&shard.common, shard.common.io.now());
     shard.redis.keep_within_limits();
     common.admit.account.make_room();
+    let owed_bytes = common.node.redis().overdraft.owed_bytes.load(Relaxed) as usize;
+    common.admit.account.make_room_for(owed_bytes / usize::from(common.node.cores));
     if common.admit.account.held() == 0 {
         return;
     }
