@@ -186,7 +186,7 @@ pub const CORE_READS_MAX: usize = 256;
 pub const FORWARDS_MAX: usize = 2048;
 /// Messages that fit between two cores: every forward and at most two answers of each of the other side's, and a few of the node's own.
 pub const MAILBOX_MAX: usize = 8192;
-/// Bytes that wait to be sent on one link to another node; beyond, the node counts as gone for what more there is.
+/// Bytes that wait to be sent on one link to another node, at most; beyond, the node counts as gone for what more there is.
 pub const LINK_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Links of one core: to all nodes, of which each has the core that owns the same vnodes or, with other core counts, several.
 pub const LINKS_MAX: usize = 8192;

@@ -326,6 +326,11 @@ impl HintLog {
         self.reap().await
     }
 
+    /// The bytes of the hints that only memory has.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.state.borrow().fresh_bytes
+    }
+
     /// Makes everything durable that was appended before.
     ///
     /// # Errors

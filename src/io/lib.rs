@@ -52,7 +52,8 @@ pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 pub enum Class {
     /// Elections and leases depend on it. It does not queue behind clients.
     Control,
-    /// A read that memory could not answer, or a connection that only reads. It does not queue behind a burst of other requests.
+    /// A read that memory could not answer, a connection that only reads, or a link of quorum requests. It does not queue behind a burst of
+    /// new requests.
     Read,
     /// Somebody waits for an answer.
     Foreground,

@@ -47,6 +47,8 @@ pub struct Link {
     pub out: RefCell<Vec<u8>>,
     spare: Cell<Vec<u8>>,
     pub(crate) sending: Cell<usize>,
+    /// The largest message of `write` since the link was last empty.
+    largest_bytes: Cell<usize>,
     pub(crate) socket: RefCell<Option<(Io, Socket)>>,
     dirty: Cell<bool>,
     pub(crate) pulse: Cell<Pulse>,
@@ -74,6 +76,7 @@ impl Link {
             out: RefCell::default(),
             spare: Cell::default(),
             sending: Cell::new(0),
+            largest_bytes: Cell::new(0),
             socket: RefCell::default(),
             dirty: Cell::new(false),
             pulse: Cell::default(),
@@ -126,6 +129,20 @@ impl Link {
     #[inline]
     pub fn bytes(&self) -> usize {
         self.out.borrow().len() + self.sending.get()
+    }
+
+    /// Appends one message.
+    #[inline]
+    pub fn write(&self, encode: impl FnOnce(&mut Vec<u8>)) {
+        let before = self.bytes();
+        encode(&mut self.out.borrow_mut());
+        self.largest_bytes.update(|largest| (self.bytes() - before).max(if before == 0 { 0 } else { largest }));
+    }
+
+    /// The queued bytes without the largest message. So one large value does not make a link look stuck.
+    #[inline]
+    pub fn backlog_bytes(&self) -> usize {
+        self.bytes().saturating_sub(self.largest_bytes.get())
     }
 }
 
@@ -194,6 +211,11 @@ impl Links {
     /// Whether a link to the node is being connected, and none is up yet.
     pub fn is_connecting(&self, node: u64) -> bool {
         !self.is_up(node) && self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Connecting)
+    }
+
+    /// What all links have queued.
+    pub fn bytes(&self) -> usize {
+        self.all.borrow().iter().map(|link| link.bytes()).sum()
     }
 
     /// How many links are up.

@@ -100,6 +100,8 @@ pub struct Conn {
     idle_since: Cell<Option<Mono>>,
     /// The number of accepted requests that are not answered yet.
     pending: Cell<usize>,
+    /// So many of them wait in `promise`.
+    unpromised: Cell<usize>,
     pub own_writes: OwnWrites,
     /// The bytes of its waiting requests.
     kept: Cell<usize>,
@@ -128,6 +130,15 @@ struct Slowed<'a>(&'a Conn);
 impl Drop for Slowed<'_> {
     fn drop(&mut self) {
         self.0.slowed_by.set(None);
+    }
+}
+
+/// Counts a request in `Conn::unpromised` while it lives.
+struct Unpromised<'a>(&'a Conn);
+
+impl Drop for Unpromised<'_> {
+    fn drop(&mut self) {
+        self.0.unpromised.update(|count| count - 1);
     }
 }
 
@@ -184,6 +195,7 @@ impl Conn {
             has_heard: Cell::default(),
             idle_since: Cell::default(),
             pending: Cell::new(0),
+            unpromised: Cell::new(0),
             own_writes: OwnWrites::default(),
             kept: Cell::new(0),
             answers: Budget::new(CONNECTION_OUT_BYTES_MAX),
@@ -399,11 +411,22 @@ impl Conn {
     /// client could request many large values, read none, and have them all buffered. Returns `None` if the connection is closed.
     pub async fn promise(self: &Rc<Conn>, bytes: usize) -> Option<Promise> {
         self.recount();
+        self.unpromised.update(|count| count + 1);
+        let _waits = Unpromised(self);
         let own = self.answers.take(bytes).await?;
         let is_small = self.answers.held() <= CONNECTION_OUT_BYTES_FREE;
         let beyond = if is_small { None } else { Box::pin(self.reserve_reply(bytes)).await };
         let promise = Promise { conn: self.clone(), bytes, _own: own, _beyond: beyond };
         (!self.closed.get()).then_some(promise)
+    }
+
+    /// How long a new read takes, if each takes `time` once it has room for its reply. Those without room get it in turns.
+    #[inline]
+    pub fn stretched(&self, time: Duration) -> Duration {
+        match self.unpromised.get() {
+            0 => time,
+            waiting => time + time * waiting as u32 / self.pending.get().saturating_sub(waiting).max(1) as u32,
+        }
     }
 
     /// Whether the current send has taken so long.

@@ -108,6 +108,10 @@ impl Put {
         self.version
     }
 
+    pub fn is_stamp_only(&self) -> bool {
+        self.start.stamp_only
+    }
+
     pub fn attempt(&self) -> u32 {
         self.attempt
     }

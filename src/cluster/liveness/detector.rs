@@ -121,6 +121,11 @@ impl Detector {
         }
     }
 
+    /// Whether `peer` has answered nothing since then.
+    pub fn is_silent_since(&self, peer: u64, since: Mono) -> bool {
+        self.peers.get(&peer).is_none_or(|peer| peer.progress <= since)
+    }
+
     /// `peer` left.
     #[cfg(test)]
     fn forget(&mut self, peer: u64) {

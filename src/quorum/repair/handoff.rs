@@ -97,8 +97,11 @@ impl Handoff {
 
     /// Sends hints until the shard stops.
     pub async fn keep_sending(&self, cluster: &Rc<Cluster>) {
+        let memory = cluster.admit.account.charge(Stage::Message, 0);
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
-            let has_any = self.hints.borrow().figures().hints > 0;
+            let count = self.figures().hints;
+            memory.resize((count * HINT_MEMORY_BYTES + self.log.unwritten_bytes()) / MEMORY_STEP_BYTES * MEMORY_STEP_BYTES);
+            let has_any = count > 0;
             if has_any {
                 self.replay(cluster).await;
             }
@@ -117,7 +120,7 @@ impl Handoff {
 
     /// Maintains the hint log and drops old hints, until the shard stops.
     pub(crate) async fn keep_tidy(&self, cluster: &Rc<Cluster>) {
-        let (mut round, memory) = (0u32, cluster.admit.account.charge(Stage::Message, 0));
+        let mut round = 0u32;
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
             cluster.io.tick(MAINTAIN_EVERY).await;
             round = round.wrapping_add(1);
@@ -126,7 +129,6 @@ impl Handoff {
                 self.forget_strangers(cluster);
             }
             self.make_room(cluster).await;
-            memory.resize(self.figures().hints * HINT_MEMORY_BYTES / MEMORY_STEP_BYTES * MEMORY_STEP_BYTES);
             // Hints that could not be written are lost and counted. Repair makes up for them.
             let _ = self.log.maintain().await;
         }

@@ -57,7 +57,7 @@ impl Requests {
         let mut out = self.spare.take();
         let bytes = what.key.to_vec();
         let running = cluster.turn(&mut out, |turn| what.running(Machine::Get(Get::start(turn, start)), What::Tombstone, bytes, then));
-        self.begin(cluster, running, out);
+        self.begin(cluster, running, None, out);
     }
 
     pub(crate) fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: &BeginPut<'_>, then: Then) {
@@ -87,12 +87,13 @@ impl Requests {
         let bytes = [what.key, element, value].concat();
         let mut out = self.spare.take();
         let running = cluster.turn(&mut out, |turn| what.running(Machine::Put(Put::start(turn, start)), stored, bytes, then));
-        self.begin(cluster, running, out);
+        self.begin(cluster, running, put.arrived, out);
     }
 
-    fn begin(&self, cluster: &Rc<Cluster>, mut running: Box<Running>, out: Vec<Effect>) {
+    fn begin(&self, cluster: &Rc<Cluster>, mut running: Box<Running>, arrived: Option<(Mono, usize)>, out: Vec<Effect>) {
         let id = self.take_slot();
-        running.began = (cluster.io.now(), cluster.admit.waiting());
+        let ahead = if running.is_write() { self.writes.replace(self.writes.get() + 1) } else { cluster.admit.waiting() };
+        running.began = arrived.unwrap_or((cluster.io.now(), ahead));
         self.running.set(self.running.get() + 1);
         assert!(self.running.get() + self.free.borrow().len() == self.slots.borrow().len(), "a slot is free or has a request");
         self.carry_out(cluster, id, running, out);
@@ -327,10 +328,22 @@ impl Requests {
         }
     }
 
+    /// Tells the gate how long a request has taken. One that has waited in vain for a silent replica has delayed no other.
+    #[inline]
+    fn learn_from(&self, cluster: &Cluster, running: &Running) {
+        let (now, (began, ahead)) = (cluster.io.now(), running.began);
+        let admission = if running.is_write() { &self.writing } else { &self.reading };
+        self.writes.update(|writes| writes - usize::from(running.is_write()));
+        let is_silent = |node: &u64| *node != cluster.me && cluster.detector.borrow().is_silent_since(*node, began);
+        if now < running.deadline || !running.nodes().iter().any(is_silent) {
+            admission.borrow_mut().on_end(now, now.since(began), ahead, now >= running.deadline);
+        }
+    }
+
     /// Gives the outcome to the client or to the waiting task.
     fn answer(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, outcome: Outcome) {
-        let (now, (began, ahead)) = (cluster.io.now(), running.began);
-        self.admission.borrow_mut().on_answer(now, now.since(began), ahead);
+        self.learn_from(cluster, running);
+        let is_write = running.is_write();
         match (std::mem::replace(&mut running.then, Then::Nothing), &running.machine) {
             (Then::Nothing, _) => {}
             (Then::Wake(waiting), machine) => {
@@ -345,8 +358,8 @@ impl Requests {
                 let key = &running.bytes[..running.key_len];
                 cluster.show_gathered((ticket, held), asked, key, get.cell());
             }
-            (Then::Reply { ticket, held, .. }, machine) => {
-                if let Machine::Put(_) = machine {
+            (Then::Reply { ticket, held, .. }, _) => {
+                if is_write {
                     ticket.note_write(running.token, Receipt::of_all(&cluster.engine));
                 }
                 drop(held);
@@ -519,12 +532,12 @@ impl Requests {
             asked.done.raise();
         }
         let At { node, core } = link.at;
-        self.tell_gone(cluster, node, |running| running.concerns(node) && cluster.ring.core_at(node, running.token) == Some(core));
+        self.tell_gone(cluster, node, |running| running.nodes().contains(&node) && cluster.ring.core_at(node, running.token) == Some(core));
     }
 
     /// Tells all requests that wait for a node that it will not answer.
     pub(crate) fn on_gone(&self, cluster: &Rc<Cluster>, node: u64) {
-        self.tell_gone(cluster, node, |running| running.concerns(node));
+        self.tell_gone(cluster, node, |running| running.nodes().contains(&node));
     }
 
     fn tell_gone(&self, cluster: &Rc<Cluster>, node: u64, is_it: impl Fn(&Running) -> bool) {

@@ -9,7 +9,6 @@
 
 use crate::cluster::Cluster;
 use crate::serving::requests::NOBODY;
-use ringkv_base::limits::LINK_BYTES_MAX;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::liveness::pulse::{Beat, LOOK_EVERY, QUORUM, stretch};
@@ -17,11 +16,15 @@ use ringkv_io::{Chunk, Class, Io, SocketAddr};
 use ringkv_peers::dial::{Attempt, Called, Caller, call};
 use ringkv_peers::dialler::{self, Dialler};
 use ringkv_peers::links::{At, Link, LinkState, Links, Unreachable};
+use ringkv_runtime::flow::account::Stage;
 use ringkv_wire::frame::{Frame, FrameReader};
 use ringkv_wire::peer::{AnyMessage, Head, Message, decode_any, encode, encode_move, encode_repair};
 use ringkv_wire::peer_moves::MoveMessage;
 use ringkv_wire::peer_repair::RepairMessage;
 use std::rc::Rc;
+
+/// The account learns of the links' queues in such steps.
+const QUEUED_STEP_BYTES: usize = 64 * 1024;
 
 impl Cluster {
     /// The link to a core. An idle link begins to connect.
@@ -29,27 +32,27 @@ impl Cluster {
         let link = self.links.get(at).ok_or(Unreachable)?;
         match link.state.get() {
             LinkState::Down => return Err(Unreachable),
-            LinkState::Idle => dialler::connect(self, &link, Class::Replication),
+            LinkState::Idle => dialler::connect(self, &link, Class::Read),
             LinkState::Connecting | LinkState::Up => {}
         }
-        if link.bytes() > LINK_BYTES_MAX { Err(Unreachable) } else { Ok(link) }
+        if link.backlog_bytes() > self.admit.link_bytes_max() { Err(Unreachable) } else { Ok(link) }
     }
 
     /// Writes a message to a link; it leaves at the end of the turn.
     pub fn say(&self, link: &Rc<Link>, id: u64, head: Head, message: &Message<'_>) {
-        encode(&mut link.out.borrow_mut(), id, head, message);
+        link.write(|out| encode(out, id, head, message));
         self.links.mark_dirty(link);
     }
 
     /// The same for a repair message.
     pub(crate) fn say_repair(&self, link: &Rc<Link>, id: u64, head: Head, message: &RepairMessage) {
-        encode_repair(&mut link.out.borrow_mut(), id, head, message);
+        link.write(|out| encode_repair(out, id, head, message));
         self.links.mark_dirty(link);
     }
 
     /// The same for a message about moving vnodes.
     pub(crate) fn say_move(&self, link: &Rc<Link>, id: u64, head: Head, message: &MoveMessage) {
-        encode_move(&mut link.out.borrow_mut(), id, head, message);
+        link.write(|out| encode_move(out, id, head, message));
         self.links.mark_dirty(link);
     }
 
@@ -61,10 +64,12 @@ impl Cluster {
     }
 }
 
-/// Pings quiet links, and checks those that stay silent. Runs until the shard stops.
+/// Pings quiet links, checks those that stay silent, and pays for their queues (O1). Runs until the shard stops.
 pub(crate) async fn watch(cluster: Rc<Cluster>) {
+    let queued = cluster.admit.account.charge(Stage::Message, 0);
     while !cluster.is_closing() && !cluster.io.is_shutting_down() {
         cluster.io.tick(LOOK_EVERY).await;
+        queued.resize(cluster.links.bytes() / QUEUED_STEP_BYTES * QUEUED_STEP_BYTES);
         for (link, beat) in cluster.links.look(QUORUM, stretch(cluster.topology().nodes().len())) {
             match beat {
                 // Every version of ringkv answers this at once, from memory. A deadline above zero says that an answer is wanted.

@@ -8,6 +8,7 @@ use crate::serving::requests::{AsRead, Begin, BeginPut, Detail, OnBehalf, Stored
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::admission::{self, is_in_time};
 use ringkv_cluster::coordinator::{Levels, Outcome};
 use ringkv_cluster::quorum::Level;
 use ringkv_engine::EngineError;
@@ -21,7 +22,7 @@ use ringkv_runtime::flow::pace;
 use ringkv_runtime::mailbox::Mail;
 use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply};
 use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_wire::command::{Command, ErrorCode, LevelsAsked, PutItem, Request, TTL_NEVER};
+use ringkv_wire::command::{Command, Delete, ErrorCode, LevelsAsked, Put, PutItem, Request, TTL_NEVER};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, decode_request, encode_request};
 use ringkv_wire::peer::{OwnedCell, Refusal};
@@ -63,12 +64,35 @@ const REACH_BYTES: usize = 3 * WAITING_BYTES;
 const NOT_IN_TIME: &str = "so many requests wait that this one would miss its deadline";
 
 impl Cluster {
-    /// The one gate for a client's new request (O2). Returns why it is refused.
+    /// The one gate for a client's new request (O2). Returns true if it has refused the request.
     #[inline]
-    pub fn why_overloaded(&self, deadline: Mono) -> Option<&'static str> {
-        match self.admit.has_room() {
-            false => Some(TOO_MANY_WAIT),
-            true => (!self.requests.admission.borrow().is_in_time(self.io.now(), self.admit.waiting(), deadline)).then_some(NOT_IN_TIME),
+    pub fn refuses(&self, ticket: &Ticket, request: &Request<'_>, deadline: Mono) -> bool {
+        let why = match ticket.origin {
+            _ if self.io.planted() == Some(admission::Planted::AdmitsAll) => return false,
+            Origin::Connection(_) | Origin::Core { .. } if !self.admit.has_room() => TOO_MANY_WAIT,
+            Origin::Connection(_) | Origin::Core { .. } if !is_in_time(self.io.now(), self.expected(ticket, request), deadline) => {
+                NOT_IN_TIME
+            }
+            // The parts of a larger request were admitted with it.
+            _ => return false,
+        };
+        self.fail(ticket, ErrorCode::Overloaded, why);
+        true
+    }
+
+    /// How long a request would take. A stamp stands for its put, too. The put was admitted with it, so only other writes hold that up.
+    #[inline]
+    fn expected(&self, ticket: &Ticket, request: &Request<'_>) -> Duration {
+        let (now, requests) = (self.io.now(), &self.requests);
+        let read = || requests.reading.borrow().expected(now, self.admit.waiting());
+        let write = || requests.writing.borrow().expected(now, requests.writes.get());
+        match (&request.command, &ticket.origin) {
+            (Command::Get { .. }, Origin::Connection(conn)) => conn.stretched(read()),
+            (Command::Put(Put { write: options, .. }) | Command::Delete(Delete { write: options, .. }), _) if options.version.is_some() => {
+                write()
+            }
+            (command, _) if command.may_write() || matches!(command, Command::Stamp { .. }) => read() + write(),
+            _ => read(),
         }
     }
 
@@ -149,7 +173,15 @@ impl Cluster {
         }));
     }
 
-    pub fn coordinate_write(self: &Rc<Cluster>, ticket: Ticket, request: &Request<'_>, token: Token, deadline: Mono) {
+    /// `arrived` is set if the write has waited: see `Running::began`.
+    pub fn coordinate_write(
+        self: &Rc<Cluster>,
+        ticket: Ticket,
+        request: &Request<'_>,
+        token: Token,
+        deadline: Mono,
+        arrived: Option<(Mono, usize)>,
+    ) {
         let (key, write, stored) = match &request.command {
             Command::Put(put) => {
                 let ttl_ms = ttl_of(self, request.namespace, put.ttl_ms);
@@ -164,9 +196,26 @@ impl Cluster {
         let bytes = key.len() + if let Stored::Value { bytes, .. } = stored { bytes.len() } else { 0 };
         let held = OnBehalf { _request: self.keep(&ticket, bytes), ..OnBehalf::default() };
         let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
-        let put = BeginPut { stored, version: write.version, stamp_only: false };
+        let put = BeginPut { stored, version: write.version, stamp_only: false, arrived };
         if let Some(then) = reply_then(self, ticket, Detail::Written { announce: write.announce }, held) {
             self.requests.begin_put(self, &what, &put, then);
+        }
+    }
+
+    /// Begins a stamp for one key in a slot, without a task. Call it only if the clock may stamp.
+    pub fn coordinate_stamp(self: &Rc<Cluster>, ticket: Ticket, request: &Request<'_>, key: &[u8], deadline: Mono) {
+        if let Some(why) = self.clock.why_not_stamp() {
+            return self.fail(&ticket, ErrorCode::Failed, &why);
+        }
+        let what = Begin { namespace: request.namespace, token: token_of(key), key, levels: self.levels(request), deadline };
+        let held = OnBehalf { _request: self.keep(&ticket, key.len()), ..OnBehalf::default() };
+        if let Some(then) = reply_then(self, ticket, Detail::Written { announce: false }, held) {
+            self.requests.begin_put(
+                self,
+                &what,
+                &BeginPut { stored: Stored::Tombstone, version: None, stamp_only: true, arrived: None },
+                then,
+            );
         }
     }
 
@@ -175,7 +224,7 @@ impl Cluster {
         if !self.admit.begin() {
             return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
-        let cluster = self.clone();
+        let (cluster, arrived) = (self.clone(), (self.io.now(), self.requests.writes.replace(self.requests.writes.get() + 1)));
         let kept = self.keep(&ticket, body.len());
         let turn = self.pace.join(pace::cost(body.len(), 1), self.io.now(), &self.engine);
         drop(self.io.spawn(Class::Foreground, async move {
@@ -183,13 +232,17 @@ impl Cluster {
             let _ = within(&cluster.io, deadline, turn.come()).await;
             let safe = cluster.clock.stamps_are_safe().await;
             cluster.admit.end();
+            cluster.requests.writes.update(|writes| writes - 1);
             match safe {
-                _ if cluster.io.now() >= deadline => cluster.fail(&ticket, ErrorCode::DeadlinePassed, TOO_LATE),
+                _ if cluster.io.now() >= deadline => {
+                    cluster.requests.writing.borrow_mut().on_end(cluster.io.now(), deadline.since(arrived.0), arrived.1, true);
+                    cluster.fail(&ticket, ErrorCode::DeadlinePassed, TOO_LATE);
+                }
                 Err(error) => cluster.fail_by_engine(&ticket, &error),
                 Ok(()) => {
                     let request = decode_request(form, &body).expect("decoded once before");
                     let token = request.command.key().map_or(0, token_of);
-                    cluster.coordinate_write(ticket, &request, token, deadline);
+                    cluster.coordinate_write(ticket, &request, token, deadline, Some(arrived));
                 }
             }
         }));
@@ -234,7 +287,7 @@ impl Cluster {
         for some in keys.chunks(AT_ONCE) {
             let begin = |key: &&[u8], waiting| {
                 let what = Begin { namespace: request.namespace, token: token_of(key), key, levels, deadline };
-                let put = BeginPut { stored: Stored::Tombstone, version: None, stamp_only: true };
+                let put = BeginPut { stored: Stored::Tombstone, version: None, stamp_only: true, arrived: None };
                 self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
             };
             for outcome in self.all_of(some, begin).await {
@@ -265,7 +318,7 @@ impl Cluster {
         let begin = |item: &&PutItem<'_>, waiting| {
             let what = Begin { namespace: request.namespace, token: token_of(item.key), key: item.key, levels, deadline };
             let stored = Stored::Value { bytes: item.value, ttl_ms: ttl_of(self, request.namespace, item.ttl_ms) };
-            let put = BeginPut { stored, version: Some(version), stamp_only: false };
+            let put = BeginPut { stored, version: Some(version), stamp_only: false, arrived: None };
             self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
         };
         for some in items.chunks((AT_ONCE_BYTES / largest.max(1)).clamp(1, AT_ONCE)) {
@@ -321,7 +374,12 @@ impl Cluster {
         }
         let levels = self.levels(request);
         let what = Begin { namespace: request.namespace, token: token_of(key), key, levels, deadline };
-        let put = BeginPut { stored: Stored::Deadline { ttl_ms, of: cell.version, bytes }, version: write.version, stamp_only: false };
+        let put = BeginPut {
+            stored: Stored::Deadline { ttl_ms, of: cell.version, bytes },
+            version: write.version,
+            stamp_only: false,
+            arrived: None,
+        };
         if let Some(then) = reply_then(self, ticket.clone(), Detail::Written { announce: write.announce }, OnBehalf::default()) {
             self.requests.begin_put(self, &what, &put, then);
         }

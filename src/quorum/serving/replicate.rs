@@ -404,6 +404,8 @@ pub async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, non
 pub(crate) async fn serve_proven(cluster: &Rc<Cluster>, socket: Socket, from: u64, rest: Vec<u8>) {
     let conn = Rc::new(Conn::of_peer(&cluster.admit, (cluster.io.clone(), socket.clone())));
     cluster.connections.add(&conn, &socket);
+    // Another node has admitted this work, so it does not queue behind new requests (O2).
+    cluster.io.set_class(Class::Read);
     read(cluster, &socket, &conn, from, rest).await;
     cluster.catch_up_around(from);
     conn.close();

@@ -184,7 +184,7 @@ pub(crate) struct Running {
     pub(crate) then: Then,
     /// For a large value that was gathered.
     pub(crate) gathered: Option<Lease>,
-    /// When it began, and how many requests were unanswered then.
+    /// When it arrived, and how many requests were unanswered then. A write counts only writes.
     pub(crate) began: (Mono, usize),
     /// What it pays while it lingers.
     pub(crate) owed_bytes: usize,
@@ -197,6 +197,10 @@ impl Running {
             Machine::Put(put) => put.attempt(),
             Machine::Get(get) => get.attempt(),
         }
+    }
+
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(&self.machine, Machine::Put(put) if !put.is_stamp_only())
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -221,10 +225,10 @@ impl Running {
         }
     }
 
-    pub(crate) fn concerns(&self, node: u64) -> bool {
+    pub(crate) fn nodes(&self) -> &[u64] {
         match &self.machine {
-            Machine::Put(put) => put.roster().nodes().contains(&node),
-            Machine::Get(get) => get.roster().nodes().contains(&node),
+            Machine::Put(put) => put.roster().nodes(),
+            Machine::Get(get) => get.roster().nodes(),
         }
     }
 
@@ -313,7 +317,11 @@ pub struct Requests {
     pub(crate) free: RefCell<Vec<u32>>,
     /// When each slot's machine wants to be woken.
     pub(crate) wakes: RefCell<Wakes>,
-    pub(crate) admission: RefCell<Admission>,
+    /// How long gets and stamps take, and how long writes do. Those also wait for the log, and for merges.
+    pub(crate) reading: RefCell<Admission>,
+    pub(crate) writing: RefCell<Admission>,
+    /// The writes without an answer.
+    pub(crate) writes: Cell<usize>,
     pub(crate) running: Cell<usize>,
     /// Puts that were answered and wait for the last replicas, the oldest first.
     pub(crate) lingering: RefCell<VecDeque<RequestId>>,
@@ -364,6 +372,8 @@ pub(crate) struct BeginPut<'a> {
     /// A retry's.
     pub version: Option<Version>,
     pub stamp_only: bool,
+    /// `Running::began` of a write that has waited for its turn.
+    pub arrived: Option<(Mono, usize)>,
 }
 
 impl Requests {
@@ -373,7 +383,9 @@ impl Requests {
             slots: RefCell::default(),
             free: RefCell::default(),
             wakes: RefCell::default(),
-            admission: RefCell::default(),
+            reading: RefCell::default(),
+            writing: RefCell::default(),
+            writes: Cell::new(0),
             running: Cell::new(0),
             lingering: RefCell::default(),
             clocks: RefCell::new(Clocks::new(seed)),

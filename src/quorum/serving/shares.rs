@@ -25,7 +25,7 @@ impl Cluster {
         let what = Begin { namespace: key.namespace, token: key.token, key: key.key, levels: Levels::both(level), deadline };
         for some in cells.chunks(AT_ONCE) {
             let begin = |ShareCell { element, version, bytes }: &ShareCell| {
-                let put = BeginPut { stored: Stored::Share { element, bytes }, version: Some(*version), stamp_only: false };
+                let put = BeginPut { stored: Stored::Share { element, bytes }, version: Some(*version), stamp_only: false, arrived: None };
                 let waiting = Rc::<Waiting>::default();
                 self.requests.begin_put(self, &what, &put, Then::Wake(waiting.clone()));
                 waiting

@@ -2,7 +2,7 @@
 
 use super::account::{Account, Lease, Stage};
 use super::budget::{Budget, Reservation};
-use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX, REDIS_ANSWER_BYTES_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX, LINK_BYTES_MAX, REDIS_ANSWER_BYTES_MAX, REDIS_REQUEST_BYTES_MAX};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -111,6 +111,12 @@ impl Admit {
     #[inline]
     pub fn owes_too_much(&self) -> bool {
         self.owed_bytes.get() > self.quarter_bytes
+    }
+
+    /// The most bytes that a link to another node queues beside its largest message. It is what waiting and owed puts may take.
+    #[inline]
+    pub fn link_bytes_max(&self) -> usize {
+        (5 * self.quarter_bytes).min(LINK_BYTES_MAX)
     }
 
     #[inline]

@@ -22,7 +22,7 @@ pub enum Stage {
     Job,
     /// Replies that have not left their leader.
     JobReply,
-    /// Push messages, and other buffers that several connections share.
+    /// Push messages, other buffers that several connections share, hints, and the queues of links.
     Message,
     /// What a cross-partition command has fetched and built.
     Fetch,

@@ -34,9 +34,8 @@ pub(crate) fn coordinate(
     if reads_here && matches!(execute(shard, &ticket, request, token), Progress::Done) {
         return;
     }
-    // The parts of a larger request were admitted with it.
-    if let Some(why) = cluster.why_overloaded(deadline).filter(|_| matches!(ticket.origin, Origin::Connection(_) | Origin::Core { .. })) {
-        return shard.common.fail(&ticket, ErrorCode::Overloaded, why);
+    if cluster.refuses(&ticket, request, deadline) {
+        return;
     }
     match &request.command {
         _ if reads_here => later(ticket),
@@ -51,7 +50,7 @@ pub(crate) fn coordinate(
         Command::Ttl { key } => cluster.quorum_get(ticket, request, (key, token, Detail::Ttl), None, deadline),
         Command::Put(Put { condition: Condition::Always, .. }) | Command::Delete(Delete { condition: Condition::Always, .. }) => {
             if cluster.clock.may_stamp() && shard.common.may_write(pace::cost(body.len(), 1)) {
-                cluster.coordinate_write(ticket, request, token, deadline)
+                cluster.coordinate_write(ticket, request, token, deadline, None)
             } else {
                 cluster.write_later(ticket, form, body.to_vec(), deadline)
             }

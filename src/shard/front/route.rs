@@ -121,7 +121,7 @@ impl Shard {
             Command::Call(call) => return Intake { shard: self, ticket, request, form, body }.call(call),
             Command::Stamp { .. } => match self.common.owner(token) {
                 owner if self.cluster.is_none() && owner != self.common.core() => owner,
-                _ => return stamp::serve(self, ticket, form, body),
+                _ => return stamp::serve(self, ticket, request, (form, body)),
             },
             Command::Catalog { words } if is_for_routing(words) => return answer_routing(self, ticket, words),
             command @ (Command::Catalog { .. }

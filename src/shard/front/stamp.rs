@@ -14,7 +14,19 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Answers with a version, and stores nothing. In a cluster any core can do that for any key.
-pub(super) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
+pub(super) fn serve(shard: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, (form, body): (Form, &[u8])) {
+    if let Some(cluster) = &shard.cluster {
+        let deadline = shard.common.deadline(request.deadline_ms);
+        if cluster.refuses(&ticket, request, deadline) {
+            return;
+        }
+        if let Command::Stamp { keys } = &request.command
+            && let [key] = keys[..]
+            && cluster.clock.may_stamp()
+        {
+            return cluster.coordinate_stamp(ticket, request, key, deadline);
+        }
+    }
     if !shard.common.admit.begin() {
         return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
     }
