@@ -83,7 +83,8 @@ tests() {
 
 search() {
     local seconds=${1:-600} kind
-    local kinds=("" --cluster "--cluster --upgrades" --conflicts --databases --spread --strict --stress --crowds --clients --archives --regions)
+    local kinds=("" --cluster "--cluster --upgrades" --conflicts --databases --spread --strict --stress --crowds
+        --overload --clients --archives --regions)
     [[ $seconds =~ ^[1-9][0-9]{0,8}$ ]] || { echo "search takes a number of seconds, not $seconds" >&2 && exit 2; }
     run cargo build --locked --profile sim --package ringkv-sim || return
     for kind in "${kinds[@]}"; do

@@ -14,7 +14,7 @@
 
 mod connection;
 mod habits;
-mod memory;
+pub(crate) mod memory;
 #[cfg(test)]
 mod reply_tests;
 #[cfg(test)]

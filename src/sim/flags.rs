@@ -39,6 +39,10 @@ pub struct SimRun {
     /// Hundreds of slow, frozen, blocked and large clients, which must not harm each other
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress"])]
     pub crowds: bool,
+    /// Several times the requests that a cluster can serve, beside a slow replica, large values and many namespaces
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds"])]
+    #[arg(conflicts_with_all = ["clients", "archives", "regions", "feed"])]
+    pub overload: bool,
     /// Programs on the native clients: pipelines, cancelled waits, and other clusters at their addresses
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "feed"])]
     pub clients: bool,

@@ -15,6 +15,7 @@
 //! | `databases` | Redis clients, and runs of a cluster with spread databases |
 //! | `stress` | the nodes and clusters above in stress mode, with all Redis commands |
 //! | `crowds` | those nodes and clusters with hundreds of slow, frozen, blocked and large clients |
+//! | `overload` | a cluster that gets more quorum requests than it can serve |
 //! | `applications` | programs on the real clients' routing core, at a cluster and a lone node |
 //! | `feed` | the change feed of those runs: a reader, and a mirror that replays it |
 //! | `regions` | linked clusters with quorum namespaces, their shippers, and an archive |
@@ -38,6 +39,7 @@ mod feed;
 mod flags;
 pub mod gossip;
 mod node;
+pub mod overload;
 pub mod partitions;
 pub mod regions;
 pub mod replicated;
@@ -66,6 +68,9 @@ pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     }
     if asked.crowds {
         return seeds::run::<crowds::Crowds>(asked, say);
+    }
+    if asked.overload {
+        return seeds::run::<overload::Overload>(asked, say);
     }
     if asked.stress {
         return seeds::run::<stress::Stressed>(asked, say);

@@ -25,6 +25,8 @@ runs! {
     strict_namespaces: "--strict --seeds 15",
     all_commands: "--stress --seeds 40",
     slow_clients: "--crowds --seeds 16",
+    overload: "--overload --seeds 8",
+    planted_admits_all: "--overload --planted admits_all",
     native_clients: "--clients --seeds 12",
     regions: "--regions --seeds 4",
     planted_versions_without_region: "--regions --planted version_without_region --first 64",

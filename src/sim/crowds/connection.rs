@@ -26,7 +26,7 @@ const SLOW_PAUSE: Duration = Duration::from_millis(40);
 
 pub(super) type Value = Rc<[u8]>;
 /// The error says what the node did wrong.
-pub(super) type Checked<T = ()> = Result<T, String>;
+pub(crate) type Checked<T = ()> = Result<T, String>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Port {

@@ -17,14 +17,14 @@ const CAPACITY_FACTOR: usize = 2;
 /// All leases end within this time after the last client has left.
 const RELEASED: Duration = Duration::from_secs(15);
 
-pub(super) struct Node {
+pub(crate) struct Node {
     pub machine: MachineId,
     pub plan: Arc<Plan>,
 }
 
 impl Node {
     /// A metric, summed over the node's cores.
-    pub(super) fn total(&self, metric: &str) -> usize {
+    pub(crate) fn total(&self, metric: &str) -> usize {
         self.plan.registry.report().total(metric) as usize
     }
 
@@ -35,14 +35,14 @@ impl Node {
     }
 
     /// Lines for the timeline: the node's memory, and its log.
-    pub(super) fn describe(&self, heap: &HeapLedger) -> impl Iterator<Item = String> {
+    pub(crate) fn describe(&self, heap: &HeapLedger) -> impl Iterator<Item = String> {
         let [limit, peak] = ["account_limit_bytes", "account_peak_bytes"].map(|metric| self.total(metric) >> 10);
         let (cores, heap, held) = (self.plan.cores, heap.of(self.machine.0).peak_bytes >> 10, self.samples("account_held_bytes", "stage"));
         let memory = format!("{cores} cores; KiB: limit {limit}, account's peak {peak}, heap's peak {heap}; bytes held: {held:?}");
         std::iter::once(memory).chain(self.plan.registry.take_warnings()).map(|line| format!("node {}: {line}", self.machine.0 + 1))
     }
 
-    pub(super) fn check(&self, world: &World, heap: &HeapLedger, clients: usize) -> Checked {
+    pub(crate) fn check(&self, world: &World, heap: &HeapLedger, clients: usize) -> Checked {
         let (node, cores) = (self.machine.0 + 1, usize::from(self.plan.cores));
         let (admitted, allocated) = (self.total("account_peak_bytes"), heap.of(self.machine.0).peak_bytes);
         let free = clients * (CONNECTION_OUT_BYTES_FREE + UNFINISHED_BYTES_FREE);
