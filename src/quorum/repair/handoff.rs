@@ -113,7 +113,7 @@ impl Handoff {
     async fn make_room(&self, cluster: &Cluster) {
         let bytes = self.figures().bytes;
         let free_bytes = if bytes < ROOM_BYTES_MIN / 2 { None } else { cluster.engine.free_bytes().await.ok() };
-        let share = |free_bytes: u64| (free_bytes as usize / usize::from(cluster.node.cores) + bytes) / DISK_PART;
+        let share = |free_bytes: u64| (free_bytes as usize / usize::from(cluster.node.cores)).saturating_add(bytes) / DISK_PART;
         let room_bytes = free_bytes.map_or(usize::MAX, share).max(ROOM_BYTES_MIN);
         self.hints.borrow_mut().fit_into(room_bytes).into_iter().for_each(|number| self.log.done(number));
     }
