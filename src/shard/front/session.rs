@@ -381,7 +381,8 @@ fn carry_out(
                 return ChunkEnd::Closed;
             }
             let reserved = reserved.take();
-            if !conn.has_room() || reserved.is_none() && !conn.may_keep(bytes) {
+            // A reservation may itself take the room for replies. Giving it back and asking again would never end.
+            if reserved.is_none() && !(conn.has_room() && conn.may_keep(bytes)) {
                 *frames = at;
                 return ChunkEnd::Full { bytes };
             }
