@@ -61,6 +61,14 @@ struct Life {
     follower: Rc<Follower>,
 }
 
+impl Drop for Life {
+    fn drop(&mut self) {
+        if let Some(shard) = self.shard.get() {
+            shard.redis.drop_waiting_clients();
+        }
+    }
+}
+
 /// Runs one life of a replica after another, until its inbox is stopped.
 ///
 /// # Errors

@@ -718,6 +718,11 @@ impl Clients {
         1
     }
 
+    /// Their receipts will never be fulfilled.
+    pub(crate) fn drop_waiting(&self) {
+        drop(self.waiting.take());
+    }
+
     /// Called when more receipts are fulfilled, or when the log has failed.
     pub(crate) fn on_fulfilled(&self, failed: Option<&str>) {
         if self.waiting.borrow().is_empty() {

@@ -143,4 +143,11 @@ impl Redis {
         self.partition.guests.close();
         self.channels.drop_uncommitted();
     }
+
+    /// Call it when no task of a former leader runs any more. The client of a job holds this `Redis`, so one that still waits would keep
+    /// all of it in memory.
+    pub fn drop_waiting_clients(&self) {
+        self.clients.drop_waiting();
+        self.partition.waiters.drop_all();
+    }
 }

@@ -277,6 +277,11 @@ impl Waiters {
         }
     }
 
+    /// Their tasks have ended.
+    pub(crate) fn drop_all(&self) {
+        self.databases.iter().filter_map(OnceCell::get).for_each(|lines| drop(lines.keys.take()));
+    }
+
     /// Sends all who wait for a database to another one, in the order in which they came.
     pub(crate) fn send_away(&self, index: u16) {
         self.send_away_if(index, |_| true);
