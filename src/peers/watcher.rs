@@ -395,8 +395,10 @@ impl LeaderWatcher {
         let switch = &self.nodes.switch;
         let last = self.heard.update(|heard| {
             let (led, majority) = heard.last_seen.unwrap_or((now, now));
-            // Time without a majority does not count against the election that follows it.
-            let led = if leader.is_some() || heard.leader.is_some() || !has_majority { now } else { led };
+            // Clients are refused during an outage, so that time does not count against the election that follows it. A shorter gap counts:
+            // a leader that resigns is missing for a moment, and each next one may resign too.
+            let is_outage = !has_majority && now.since(majority) > MISSING_MAX;
+            let led = if leader.is_some() || heard.leader.is_some() || is_outage { now } else { led };
             heard.last_seen = Some((led, if has_majority { now } else { majority }));
             heard.is_awaited |= leader.is_some();
             // Only the leader and missing nodes are dialled again.

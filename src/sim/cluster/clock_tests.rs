@@ -1,8 +1,10 @@
-//! A node's clock is wrong, and is set right during a read.
+//! A node's clock is wrong.
 
+use super::cancel_tests::ask_first_node;
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
-use crate::cluster::{Run, VNODES, address};
+use crate::cluster::air::Air;
+use crate::cluster::{COMPARED, Run, VNODES, address};
 use crate::faults::ages::HOUR_MS;
 use ringkv_base::record::{token_of, vnode_of};
 use ringkv_client::Answer;
@@ -74,4 +76,23 @@ fn reads_hide_a_key_that_has_expired_by_the_new_time() {
     for read in [Command::Get { key: KEY }, scan()] {
         assert_eq!(read_through_a_step([0, 2], read), Ok(None));
     }
+}
+
+/// Each of two nodes takes its own clock for the wrong one, so each resigns as soon as it is elected.
+#[test]
+#[ignore = "full tier"]
+fn commands_are_refused_while_every_leader_resigns() {
+    let mut run = Run::without_faults(1, None, 3, 1);
+    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
+    run.boot_with_groups();
+    (0..3).for_each(|node| run.kill(node));
+    run.world.set_wall_offset_ms(run.nodes[1].machine, 3_000);
+    (0..2).for_each(|node| run.start(node));
+    run.world.run_for(COMPARED);
+    let answer = ask_first_node(&run, "set key value");
+    assert!(answer.contains("CLUSTERDOWN"), "{answer}");
+    run.world.set_wall_offset_ms(run.nodes[1].machine, 0);
+    run.world.run_for(4 * COMPARED);
+    assert!(ask_first_node(&run, "set key value").contains("OK"));
+    run.world.end();
 }
