@@ -1,5 +1,6 @@
 //! The rules, one by one. `cargo sim --regions` runs them together.
 
+use crate::Planted;
 use crate::accord::{Accord, Situation};
 use crate::backlog::Backlog;
 use crate::cell::{Cell, cells_of};
@@ -172,10 +173,17 @@ fn read_on(source: &mut Source, backlog: &mut Backlog, ms: u64) -> Vec<u64> {
 
 #[test]
 fn batches_follow_each_other_count_in_their_order_and_confirm_nothing_behind_a_failure() {
+    assert_eq!(read_after_a_failure(None), [4_002, 4_003, 4_004, 4_005]);
+    assert!(!read_after_a_failure(Some(Planted::LaterBatchConfirms)).contains(&4_002));
+}
+
+/// The second of three batches fails, and the third has arrived. Returns the cells that are read next.
+fn read_after_a_failure(planted: Option<Planted>) -> Vec<u64> {
     let (nodes, vnodes) = (vec![NodeShape { id: 1, cores: 1 }], vec![Seats { owners: vec![0], ..Seats::default() }]);
     let (map, now, pause) = (Description { namespace: PAIR.0, nodes, vnodes, ..Description::default() }, Mono::default(), Duration::ZERO);
     let reading = Reading { sink: SINK, part: Part::default(), batch_bytes: 1 << 20, window: 3, busy_pause: pause, idle_pause: pause };
     let (mut source, mut backlog) = (Source::new("carts", map, reading, now), backlog(1 << 20, SinkKind::Region).0);
+    source.resolver.planted = planted;
     let read = [4_001, 4_002, 4_003, 4_004].map(|ms| read_on(&mut source, &mut backlog, ms));
     assert_eq!(read, [vec![4_001], vec![4_002], vec![4_003], vec![]]);
     let held = source.held();
@@ -183,10 +191,11 @@ fn batches_follow_each_other_count_in_their_order_and_confirm_nothing_behind_a_f
     source.settle(now, held[1], &[PAIR.1]);
     assert_eq!(source.advance().until_ms, 0);
     source.settle(now, held[0], &[]);
-    assert!(source.advance().until_ms <= 4_001);
-    assert_eq!(read_on(&mut source, &mut backlog, 4_005), [4_002, 4_003, 4_004, 4_005]);
+    assert!(source.advance().until_ms <= 4_001 || planted.is_some());
+    let again = read_on(&mut source, &mut backlog, 4_005);
     source.settle(now, source.held()[0], &[]);
     assert_eq!(source.advance().until_ms, 4_005);
+    again
 }
 
 #[test]

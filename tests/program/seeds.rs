@@ -14,7 +14,6 @@ macro_rules! runs {
     )*};
 }
 
-// `--first` skips seeds that do not meet the planted bug.
 runs! {
     lone_node: "--seeds 50",
     quorums: "--cluster --seeds 40",
@@ -29,11 +28,8 @@ runs! {
     planted_admits_all: "--overload --planted admits_all",
     native_clients: "--clients --seeds 12",
     regions: "--regions --seeds 4",
-    planted_versions_without_region: "--regions --planted version_without_region --first 64",
     planted_clock_not_raised: "--regions --planted clock_not_raised",
     planted_only_first_replica_owes: "--regions --planted only_first_replica_owes",
-    planted_confirmed_by_one: "--regions --planted confirmed_by_one --first 18",
-    planted_later_batch_confirms: "--regions --planted later_batch_confirms --first 58",
     planted_overflow_from_now: "--regions --planted overflow_from_now",
     planted_floor_without_regions: "--regions --planted floor_without_regions",
     planted_each_quorum_does_not_wait: "--regions --planted each_quorum_does_not_wait",

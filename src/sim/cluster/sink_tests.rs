@@ -9,8 +9,9 @@ use crate::conflicts::create_namespace;
 use ringkv_base::record::{Body, Expiry, NAMESPACE_DEFAULT, Record, Version};
 use ringkv_base::time::HLC_COUNTER_BITS;
 use ringkv_client::{Answer, ClientError, Data};
+use ringkv_regions::Planted;
 use ringkv_regions::cell::Cell;
-use ringkv_regions::ties::Change;
+use ringkv_regions::ties::{Change, Member};
 use ringkv_regions::wire::{Bytes, Wire};
 use ringkv_regions::words::{Ask, Bundle, CELLS, Delivery, Description, Fate, PIECE_BYTES};
 use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, MultiPut, NamespaceChange, Put, PutItem, WriteOptions};
@@ -80,8 +81,9 @@ fn deliver(run: &mut Run, keys: &[u8], record: Record<'_>) -> Vec<u8> {
 }
 
 /// A cluster with gossip, which alone raises its version. It has not done so yet.
-fn new_cluster() -> Run {
+fn new_cluster(planted: Option<Planted>) -> Run {
     let mut run = Run::of_shape(&Setup { faults: FaultSet::NONE, cores: Some(1), ..Setup::of(1, None) }, Shape::of(3));
+    run.world.plant(planted);
     run.found_with(3, VNODES);
     run.late.is_over.store(true, Ordering::Relaxed);
     run.memory_bytes = Some(256 << 20);
@@ -89,15 +91,47 @@ fn new_cluster() -> Run {
     run
 }
 
+/// The namespace `newe` of a new cluster gets this change.
+fn changed(planted: Option<Planted>, change: Change) -> (Run, Description) {
+    let mut run = new_cluster(planted);
+    run.await_version().unwrap();
+    create_namespace(&mut run, "newest", 3).unwrap();
+    let map = ask_cells(&mut run, 0, &Ask::Change { name: "newe".to_owned(), change });
+    run.world.run_for(COMPARED);
+    (run, map)
+}
+
+/// Node 1 of another region may stamp a put in the same millisecond.
+#[test]
+#[ignore = "full tier"]
+fn a_version_names_its_region() {
+    let regions = [None, Some(Planted::VersionWithoutRegion)].map(|planted| {
+        let [first, own] = [0, 1].map(|region| Member { id: u64::from(region) + 1, region, name: format!("region{region}") });
+        let (mut run, map) = changed(planted, Change::Join { own, realm: 1, others: vec![first] });
+        let put = Put { key: b"key", value: b"value", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+        let answer = at(&mut run, 0, Level::Quorum, async move |quiet| quiet.ask(map.namespace, Command::Put(put)).await);
+        let Ok(Ok(Answer::Done(version))) = answer else { panic!("the put is answered with {answer:?}") };
+        version.region()
+    });
+    assert_eq!(regions, [1, 0]);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn one_replica_confirms_no_cell() {
+    let unconfirmed = [None, Some(Planted::ConfirmedByOne)].map(|planted| {
+        let (mut run, map) = changed(planted, Change::Load { id: LOADER });
+        (1..3).for_each(|node| run.kill(node));
+        deliver(&mut run, &[0], Record::value(Version::put(map.now_ms << HLC_COUNTER_BITS, 1), b"value")).len()
+    });
+    assert_eq!(unconfirmed, [1, 0]);
+}
+
 /// A deadline takes a few bytes, but the replica reads its whole value and stores that again.
 #[test]
 #[ignore = "full tier"]
 fn renewed_deadlines_of_large_values_are_taken_a_few_at_a_time() {
-    let mut run = new_cluster();
-    run.await_version().unwrap();
-    create_namespace(&mut run, "newest", 3).unwrap();
-    let map: Description = ask_cells(&mut run, 0, &Ask::Change { name: "newe".to_owned(), change: Change::Load { id: LOADER } });
-    run.world.run_for(COMPARED);
+    let (mut run, map) = changed(None, Change::Load { id: LOADER });
     let written = Version::put(map.now_ms << HLC_COUNTER_BITS, 1);
     let expiry = Expiry { version: written, deadline_ms: map.now_ms + 600_000 };
     for (key, bytes) in (0..).zip([5_000_000, 1_500_000, 1_500_000, 1_500_000, 10]) {
@@ -132,7 +166,7 @@ fn name_each_quorum(run: &mut Run) -> [Option<ClientError>; 4] {
 #[test]
 #[ignore = "full tier"]
 fn a_new_cluster_takes_each_quorum_at_once() {
-    let mut run = new_cluster();
+    let mut run = new_cluster(None);
     let get = async |quiet: &mut Quiet| quiet.ask(NAMESPACE_DEFAULT, Command::Get { key: b"key" }).await.unwrap().err();
     // A node that is ready may still lack its links.
     assert!((0..500).any(|_| {
