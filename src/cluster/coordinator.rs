@@ -85,6 +85,8 @@ pub enum Planted {
     SilentLinkKept,
     /// A folder that was set back to an older copy votes and serves.
     OlderFolderServes,
+    /// A node's position rises only twice a second, whatever its logs take meanwhile.
+    PositionLags,
     /// An only founder begins a cluster on any empty folder.
     FoundsWithoutOrder,
     /// A change may take away a live majority.
@@ -143,6 +145,7 @@ impl Planted {
         Planted::RestoredReplicaVotes,
         Planted::SilentLinkKept,
         Planted::OlderFolderServes,
+        Planted::PositionLags,
         Planted::FoundsWithoutOrder,
         Planted::MajorityNotAsked,
         Planted::LostPromotesSpares,
@@ -182,6 +185,7 @@ impl Planted {
             Planted::RestoredReplicaVotes => "restored_replica_votes",
             Planted::SilentLinkKept => "silent_link_kept",
             Planted::OlderFolderServes => "older_folder_serves",
+            Planted::PositionLags => "position_lags",
             Planted::FoundsWithoutOrder => "founds_without_order",
             Planted::MajorityNotAsked => "majority_not_asked",
             Planted::LostPromotesSpares => "lost_promotes_spares",

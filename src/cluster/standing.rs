@@ -8,7 +8,8 @@
 //! The calls come in this order:
 //!
 //! 1. `Standing::begin` reads the stored record, and begins a life.
-//! 2. The node writes `next_record` whenever `is_due`, twice a second, and when it stops. It calls `on_stored` when that is durable.
+//! 2. The node writes `next_record` whenever `is_due`, soon after `take_news` has any, twice a second, and when it stops. It calls
+//!    `on_stored` when that is durable.
 //! 3. Both ends of a new link send `introduction`, and `check` the other's. They then call `meet`, and wait until `has_stored`.
 //! 4. Nodes send each other `testimony` now and then, and `hear` it. So a witness need not answer itself.
 //! 5. A refused node heals on an empty folder (I4). The member that has that decided calls `retire` for the node's earlier folders.
@@ -23,7 +24,10 @@ use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{CORES_MAX, NODES_MAX, VNODES_DEFAULT};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+/// The owner of a log calls `note_log` at most this long after the log has grown.
+pub const NOTE_EVERY: Duration = Duration::from_millis(10);
 /// The chain keeps so many lives. A witness of an older one proves nothing.
 const CHAIN_MAX: usize = 1024;
 /// So many folders of other nodes are remembered.
@@ -113,6 +117,15 @@ pub enum Served {
     WithPeers,
 }
 
+/// Why the record must be written soon. Until it is, and witnesses have stored that, a disk can lose its newest writes unnoticed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum News {
+    /// A log of another node has grown.
+    Heard,
+    /// A log of this node has grown. Witnesses must hear of the next position.
+    Grown,
+}
+
 /// What the data folder stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
@@ -175,10 +188,15 @@ impl Record {
         !self.others.is_empty()
     }
 
-    /// Whether core 0 has had a log, in the cluster and the layout of this start.
-    pub fn has_had_log(&self, start: &Start) -> bool {
-        (self.restores, self.generation) == (start.restores.into(), start.generation)
-            && self.logs.get(&Log::Core(0).key()).is_some_and(|durable| *durable > 0)
+    /// Whether a core has had more than the `last` record of its log in this layout. A start must ask before it moves the data to other
+    /// cores or finds the folder empty, because `Standing::begin` then forgets the logs.
+    pub fn has_had_more(&self, restores: u16, generation: u64, core: u16, last: u64) -> bool {
+        let is_short = self.generation == generation && self.lacks_records(Log::Core(core), last);
+        self.restores == u64::from(restores) && (self.generation > generation || is_short)
+    }
+
+    fn lacks_records(&self, log: Log, last: u64) -> bool {
+        self.logs.get(&log.key()).is_some_and(|durable| *durable > last)
     }
 
     fn has_met(&self, life: &Life) -> bool {
@@ -217,6 +235,7 @@ pub struct Standing {
     stored: Option<Record>,
     /// The last one that was given out for writing.
     written: Option<Record>,
+    news: Option<News>,
     /// In this life.
     served: Served,
     /// The nodes whose check this life has passed, and whether those were all members at the last write.
@@ -308,12 +327,23 @@ impl Standing {
 
     /// The log is durable up to this record.
     pub fn note_log(&mut self, log: Log, durable: u64) {
-        self.record.logs.insert(log.key(), durable);
+        if self.record.logs.insert(log.key(), durable) != Some(durable) {
+            self.add_news(News::Grown);
+        }
+    }
+
+    pub fn add_news(&mut self, news: News) {
+        self.news = self.news.max(Some(news)).filter(|_| !Planted::PositionLags.is_in(self.planted));
+    }
+
+    /// Call it before `next_record`.
+    pub fn take_news(&mut self) -> Option<News> {
+        self.news.take()
     }
 
     /// The log was durable beyond its `last` record: it is gone, cut short, or from an older copy.
     pub fn lacks_records(&self, log: Log, last: u64) -> bool {
-        self.record.logs.get(&log.key()).is_some_and(|durable| *durable > last)
+        self.record.lacks_records(log, last)
     }
 
     /// Returns true once that is durable. Only then may the log be removed.

@@ -49,8 +49,9 @@ pub enum Errand<'a> {
     Usage { report: &'a [u8] },
     /// Take this `sizes::SizeReport`, and reply with the node's own. It is sent from `TENANTS_VERSION` on.
     Sizes { report: &'a [u8] },
-    /// Hear these lives (`ringkv_cluster::standing`). It is sent from `STANDING_VERSION` on.
-    Lives { lives: &'a [u8] },
+    /// Hear these lives (`ringkv_cluster::standing`). Store them soon if a log of the sender `has_grown`. It is sent from
+    /// `STANDING_VERSION` on.
+    Lives { has_grown: bool, lives: &'a [u8] },
     /// Confirm that the node has stored the removal of this id, and that no core serves it any more. It is sent from `EMPTYING_VERSION` on.
     ConfirmRemoval { namespace: NamespaceId },
 }
@@ -71,7 +72,7 @@ impl Errand<'_> {
             Errand::Cells { question } => [&[13], question].concat(),
             Errand::Usage { report } => [&[14], report].concat(),
             Errand::Sizes { report } => [&[15], report].concat(),
-            Errand::Lives { lives } => [&[16], lives].concat(),
+            Errand::Lives { has_grown, lives } => [&[16, u8::from(has_grown)], lives].concat(),
             Errand::ConfirmRemoval { namespace } => [&[17][..], &namespace.to_le_bytes()].concat(),
             Errand::List { question } => [&[10], question].concat(),
             Errand::Compare { namespace, key, above, knows_link, question } => {
@@ -104,7 +105,7 @@ impl Errand<'_> {
             13 => Errand::Cells { question: reader.rest() },
             14 => Errand::Usage { report: reader.rest() },
             15 => Errand::Sizes { report: reader.rest() },
-            16 => Errand::Lives { lives: reader.rest() },
+            16 => Errand::Lives { has_grown: reader.u8()? != 0, lives: reader.rest() },
             17 => Errand::ConfirmRemoval { namespace: reader.u32()? },
             1 => {
                 let (namespace, above, key) = (reader.u32()?, reader.u64()?, reader.bytes()?);

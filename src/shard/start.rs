@@ -172,6 +172,9 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
             clock = clock.max(next_step(io, mailbox, plan, opened).await?);
         }
         agree_on_clocks(&shard, clock);
+        if let Some(cluster) = &shard.cluster {
+            standing::check_layout(cluster, &plan.data, &layout, last).await?;
+        }
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
         let keeper = match &shard.cluster {
             Some(cluster) => Some(standing::Keeper::open(cluster, &plan.data, layout.generation()).await?),
@@ -628,7 +631,9 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     }
                     Ok(Errand::Vitals) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::metadata::vitals::give(cluster, &ticket)),
                     Ok(Errand::Sizes { report }) => size_limits::exchange(&shard.common, &ticket, report),
-                    Ok(Errand::Lives { lives }) => shard.cluster.iter().for_each(|cluster| standing::hear(cluster, &ticket, lives)),
+                    Ok(Errand::Lives { has_grown, lives }) => {
+                        shard.cluster.iter().for_each(|cluster| standing::hear(cluster, &ticket, lives, has_grown))
+                    }
                     Ok(Errand::Mend { question }) => {
                         shard.cluster.iter().for_each(|cluster| witness::give_remains(cluster, ticket.clone(), head, question))
                     }

@@ -348,6 +348,8 @@ fn shows_at_the_end(bug: Planted) -> bool {
     matches!(
         bug,
         Planted::LostPromotesSpares
+            | Planted::OlderFolderServes
+            | Planted::PositionLags
             | Planted::FoundsWithoutOrder
             | Planted::DamageStopsCore
             | Planted::MoveWaitsForDamage
@@ -473,7 +475,7 @@ impl Run {
         let (is_eager, is_merging_often) = (prng.one_in(2), !prng.one_in(3));
         let replicas = any_of(&mut prng, &[RF_DEFAULT, RF_DEFAULT, RF_DEFAULT, RF_MAX, RF_MAX, 1]);
         let late = draw_late(&mut prng);
-        let has_gossip = setup.planted.is_none_or(|planted| planted == Planted::OlderFolderServes || shows_at_the_end(planted));
+        let has_gossip = setup.planted.is_none_or(shows_at_the_end);
         Run {
             air: has_gossip.then(|| Air::draw(&world, &mut prng, setup.faults.network)),
             world,

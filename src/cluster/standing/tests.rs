@@ -225,3 +225,15 @@ fn a_log_must_reach_what_was_noted_until_it_is_forgotten_or_the_cores_change() {
     let standing = Standing::begin(stored, Start { node: 1, name: 12, restores: 0, generation: 2, is_empty: false, planted: None });
     assert_eq!(logs.map(|log| standing.lacks_records(log, 0)), [false, true, false]);
 }
+
+#[test]
+fn the_logs_of_earlier_cores_are_checked_and_an_earlier_layout_is_refused() {
+    let mut node = Node::new(1, 10);
+    node.standing.note_log(Log::Core(1), 7);
+    let record = node.standing.next_record(&[]);
+    let has_had_more = |restores, generation, last| record.has_had_more(restores, generation, 1, last);
+    assert!(has_had_more(0, 1, 6) && !has_had_more(0, 1, 7));
+    assert!(has_had_more(0, 0, 7), "the layout was set back");
+    assert!(!has_had_more(0, 2, 0), "a crash came between the move and the next record");
+    assert!(!has_had_more(1, 0, 0), "a restore sets all back on purpose");
+}

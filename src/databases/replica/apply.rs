@@ -8,6 +8,7 @@ use ringkv_base::limits::IDLE_TICK_MS;
 use ringkv_cluster::raft::codec::{Payload, read_batch};
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Data, Entry, EntryId};
+use ringkv_cluster::standing::NOTE_EVERY;
 use ringkv_engine::Frozen;
 use ringkv_engine::{EngineError, MissingBases, Seq};
 use ringkv_io::executor::signal::{Signal, race};
@@ -269,7 +270,8 @@ impl Replica {
     pub(crate) async fn keep_noting_start(self: Rc<Replica>) {
         let is_mark_due = || self.wants_mark() != self.written.borrow().is_marked;
         while !self.is_over() {
-            self.setup.host.note_log(self.log.durable());
+            let durable = self.log.durable();
+            self.setup.host.note_log(durable);
             if is_mark_due() {
                 self.change_mark().await.unwrap_or_else(|error| self.end(Over::Failed(error)));
                 continue;
@@ -278,9 +280,14 @@ impl Replica {
             let awaits_copy = self.copy_from.get().is_some() && self.engine().has_lost_ranges();
             let flushed = self.applied.flushed.get();
             let has_work = || self.is_over() || is_mark_due() || self.applied.flushed.get() != flushed;
+            let has_grown = async {
+                // A log that has stopped reports that itself.
+                drop(self.log.wait(durable + 1).await);
+                self.io.tick(NOTE_EVERY).await;
+            };
             match if awaits_copy { None } else { self.applied.take_flushed() } {
                 Some(entry) => self.note_start(&entry).await.unwrap_or_else(|error| self.end(Over::Failed(error))),
-                None => race(self.io.tick(LOOK_EVERY), self.changed.until(has_work)).await,
+                None => race(race(has_grown, self.io.tick(LOOK_EVERY)), self.changed.until(has_work)).await,
             }
         }
     }

@@ -48,8 +48,8 @@ struct Found {
     vnodes: Vec<(u16, VnodesRecord)>,
     /// No stamp that the logs know of lies above.
     clock: u64,
-    /// The last sequence of any of the logs.
-    last: Seq,
+    /// The last sequence of each of the logs, by its old shard.
+    ends: Vec<(u16, Seq)>,
     /// The number of this shard's next table.
     next_table: u64,
 }
@@ -116,6 +116,11 @@ impl Moving {
         Ok(report)
     }
 
+    /// The last sequence of each old log that was read.
+    pub(crate) fn ends(&self) -> BTreeMap<u16, Seq> {
+        self.found.lock().expect("nobody panics with it").values().flat_map(|found| &found.ends).copied().collect()
+    }
+
     /// Entries of the last level of the whole node.
     fn last_entries(&self) -> u64 {
         let last = self.states.iter().flat_map(|state| state.tables.values()).filter(|table| table.level == Level::Last);
@@ -128,7 +133,7 @@ impl Moving {
         let found = self.found.lock().expect("nobody panics with it");
         assert_eq!(found.len(), usize::from(store.cores()), "every shard reads its share before one opens");
         // The new log goes on above every old sequence, so that what an old table or record says of sequences stays below.
-        let base = found.values().map(|found| found.last).max().unwrap_or(0);
+        let base = found.values().flat_map(|found| &found.ends).map(|(_, last)| *last).max().unwrap_or(0);
         let mut state = store.inherit(core, &self.states, base);
         state.next_table = state.next_table.max(found[&core].next_table);
         state.clock_ceiling = found.values().map(|found| found.clock).max().unwrap_or(0).max(state.clock_ceiling);
@@ -196,7 +201,7 @@ impl Reading<'_> {
         }
         let found = &mut self.found;
         found.clock = found.clock.max(reader.ceiling).max(replayed.newest.hlc());
-        found.last = found.last.max(reader.plan.last);
+        found.ends.push((share.log, reader.plan.last));
         found.vnodes.extend(replayed.vnodes.into_iter().map(|record| (share.log, record)));
         Ok(Unexpanded { places, last: replayed.last, order: (share.part, flush) })
     }

@@ -11,7 +11,6 @@
 //! (`moving`). Nothing of the old generation is changed meanwhile. When all shards are done, `commit` switches `LAYOUT`; a crash before
 //! leaves the old generation in force and the half-built one is removed at the next start.
 
-use crate::EngineError;
 use crate::folder::moving::Moving;
 use crate::format::Identity;
 use crate::format::layout::{BadLayout, LAYOUT, Layout, Lineage, layout_block, parse_layout};
@@ -21,6 +20,7 @@ use crate::lsm::levels::TableFile;
 use crate::lsm::manifest::{self, State, read_file};
 use crate::lsm::vnode_set::VnodeSet;
 use crate::reading::gone;
+use crate::{EngineError, Seq};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{CLUSTER_VERSION_MIN, cluster_version};
 use ringkv_base::record::vnode_of;
@@ -292,6 +292,11 @@ impl NodeStore {
         self.previous.map(|(_, cores)| cores)
     }
 
+    /// While the data moves: the generation that it comes from, and the last sequence of each log of that, by core.
+    pub fn previous_logs(&self) -> Option<(u64, BTreeMap<u16, Seq>)> {
+        Some((self.previous?.0, self.moving()?.ends()))
+    }
+
     /// The core that owns a vnode.
     pub fn owner(&self, vnode: u32) -> u16 {
         (self.core_of)(vnode, self.layout.cores)
@@ -510,7 +515,7 @@ fn number_runs(tables: &mut BTreeMap<TableId, TableRecord>) {
 }
 
 /// The name of a shard's folder in a generation.
-pub(crate) fn shard_name(generation: u64, core: u16) -> String {
+pub fn shard_name(generation: u64, core: u16) -> String {
     format!("g{generation}-s{core}")
 }
 

@@ -9,9 +9,12 @@ use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
 use ringkv_base::time::Mono;
 use ringkv_cluster::liveness::registry::Members;
-use ringkv_cluster::standing::{Log, RECORD_BYTES_MAX, Record, Served, SetBack, Standing, Start, decode_lives, encode_lives};
+use ringkv_cluster::standing::{
+    Log, NOTE_EVERY, News, RECORD_BYTES_MAX, Record, Served, SetBack, Standing, Start, decode_lives, encode_lives,
+};
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
+use ringkv_engine::folder::recover::{NodeStore, shard_name};
 use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
 use ringkv_io::disk::trouble::is_of_the_medium;
 use ringkv_io::executor::signal::{all, race};
@@ -28,8 +31,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const SLOT_BYTES: usize = (HEAD_BYTES + RECORD_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
-/// The position rises this often. A copy of a running node is noticed only if a later position was told.
+/// The position rises at least this often. A copy of a running node is noticed only if a later position was told.
 const POSITION_EVERY: Duration = Duration::from_millis(500);
+/// While logs grow, it rises this often.
+const NEWS_EVERY: Duration = Duration::from_millis(20);
 /// So many nodes are told each time, in turn.
 const TOLD_AT_ONCE: usize = 2;
 /// A new link waits at most this long before its record is written.
@@ -61,10 +66,6 @@ impl Keeper {
             let (file, stored) = read(&cluster.io, data).await?;
             let (name, restores, is_empty) = (cluster.io.random_u64(), cluster.key.restores(), cluster.engine.last() == 0);
             let start = Start { node: cluster.me, name, restores, generation, is_empty, planted: cluster.planted };
-            // An empty folder begins a new record, so `check_log` would find nothing.
-            if is_empty && stored.as_ref().is_some_and(|record| record.has_had_log(&start)) {
-                return Err(EngineError::corrupt(&data.display().to_string(), 0, LOG_WAS_LONGER).into());
-            }
             *cluster.standing.lock() = Standing::begin(stored, start);
             let mut keeper = Keeper { cluster: cluster.clone(), data: data.to_owned(), file };
             match keeper.store().await {
@@ -158,10 +159,11 @@ impl Keeper {
     /// Ends with the core, or when a refusal is stored.
     async fn keep_storing(&mut self) {
         let cluster = self.cluster.clone();
-        let (mut next_at, mut turn, mut failures) = (cluster.io.now(), cluster.me as usize, 0);
+        let (mut next_at, mut news_at, mut turn, mut failures) = (cluster.io.now(), cluster.io.now(), cluster.me as usize, 0);
         while !cluster.is_ending() {
-            let is_time = cluster.io.now() >= next_at;
-            if is_time || cluster.standing.lock().is_due() {
+            let now = cluster.io.now();
+            let (is_time, news) = (now >= next_at, if now >= news_at { cluster.standing.lock().take_news() } else { None });
+            if is_time || news.is_some() || cluster.standing.lock().is_due() {
                 let stored = self.store().await;
                 failures = if stored.as_ref().is_err_and(is_of_the_disk) { failures + 1 } else { 0 };
                 if let Err(error) = stored {
@@ -179,9 +181,17 @@ impl Keeper {
                 }
             }
             report_stranger(&cluster);
+            if news.is_some() {
+                // The tick that is due may come a little sooner after this one than its period.
+                news_at = now.plus(NEWS_EVERY - LOOK_EVERY / 2);
+            }
             if is_time {
-                (next_at, turn) = (cluster.io.now().plus(POSITION_EVERY), turn.wrapping_add(TOLD_AT_ONCE));
-                drop(cluster.io.spawn(Class::Foreground, testify(cluster.clone(), turn, TOLD_AT_ONCE)));
+                next_at = cluster.io.now().plus(POSITION_EVERY);
+            }
+            let telling = Telling { has_grown: news == Some(News::Grown), is_of_all: is_time };
+            if telling.has_grown || telling.is_of_all {
+                turn = turn.wrapping_add(TOLD_AT_ONCE);
+                drop(cluster.io.spawn(Class::Foreground, testify(cluster.clone(), turn, TOLD_AT_ONCE, telling)));
             }
             cluster.io.tick(LOOK_EVERY).await;
         }
@@ -208,7 +218,7 @@ pub async fn testify_at_stop(cluster: &Rc<Cluster>) {
     let Some(keeper) = cluster.keeper.take().filter(|_| cluster.standing.lock().set_back().is_none()) else { return };
     let told = async {
         if store(cluster, &mut keeper.await).await.is_ok() {
-            testify(cluster.clone(), 0, usize::MAX).await;
+            testify(cluster.clone(), 0, usize::MAX, Telling { has_grown: true, is_of_all: true }).await;
         }
     };
     cluster.io.within(ANSWER_MAX, told).await;
@@ -232,13 +242,33 @@ pub async fn read(io: &Io, data: &Path) -> Result<(InPlace, Option<Record>), Eng
     Ok((file, stored.map(|bytes| Record::decode(&bytes)).transpose().map_err(|what| EngineError::corrupt(STANDING, 0, what))?))
 }
 
+/// Call it on core 0 when all engines are open, and before the layout is committed. The engine of core 0 has the record `last`.
+///
+/// # Errors
+/// Damage: the cores have had more than the logs that this start has found.
+pub fn check_layout<'a>(cluster: &'a Cluster, data: &'a Path, layout: &NodeStore, last: u64) -> Boxed<'a, Result<(), EngineError>> {
+    let (generation, logs) = layout.previous_logs().unwrap_or_else(|| (layout.generation(), [(0, last)].into()));
+    Box::pin(async move {
+        let (_, Some(record)) = read(&cluster.io, data).await? else { return Ok(()) };
+        let short = logs.into_iter().find(|(core, last)| record.has_had_more(cluster.key.restores(), generation, *core, *last));
+        short.map_or(Ok(()), |(core, _)| refuse_log(cluster, &data.join(shard_name(generation, core))))
+    })
+}
+
 /// Call it after `Keeper::open`, and before the log in `dir` is used.
 ///
 /// # Errors
 /// Damage: the log has had more than its `last` record.
 pub fn check_log(cluster: &Cluster, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
     let is_short = cluster.standing.lock().lacks_records(log, last);
-    if is_short { Err(EngineError::corrupt(&dir.display().to_string(), 0, LOG_WAS_LONGER)) } else { Ok(()) }
+    if is_short { refuse_log(cluster, dir) } else { Ok(()) }
+}
+
+fn refuse_log(cluster: &Cluster, dir: &Path) -> Result<(), EngineError> {
+    if ringkv_engine::Planted::LogEndUnknown.is_in(cluster.io.planted()) {
+        return Ok(());
+    }
+    Err(EngineError::corrupt(&dir.display().to_string(), 0, LOG_WAS_LONGER))
 }
 
 /// The next write of the record has this. Before that version, an older release may still remove a log without a word.
@@ -251,28 +281,44 @@ pub fn note_log(cluster: &Cluster, log: Log, durable: u64) {
 /// Each core runs it for its own log.
 pub(crate) async fn keep_noting_log(cluster: Rc<Cluster>) {
     while !cluster.is_ending() {
-        cluster.io.tick(POSITION_EVERY).await;
-        note_log(&cluster, Log::Core(cluster.io.core() as u16), cluster.engine.durable());
+        let durable = cluster.engine.durable();
+        note_log(&cluster, Log::Core(cluster.core()), durable);
+        let has_grown = async {
+            // A log that has stopped reports that itself.
+            drop(cluster.engine.wait_durable(durable + 1).await);
+            cluster.io.tick(NOTE_EVERY).await;
+        };
+        race(has_grown, cluster.io.tick(POSITION_EVERY)).await;
     }
 }
 
-/// Tells `count` live nodes the lives of all members, beginning with the `turn`th.
-async fn testify(cluster: Rc<Cluster>, turn: usize, count: usize) {
+#[derive(Clone, Copy)]
+struct Telling {
+    has_grown: bool,
+    /// It has the lives of all members, and not only those of the sender and the receivers.
+    is_of_all: bool,
+}
+
+/// Tells `count` live nodes, beginning with the `turn`th.
+async fn testify(cluster: Rc<Cluster>, turn: usize, count: usize, Telling { has_grown, is_of_all }: Telling) {
     let topology = cluster.topology();
-    let lives = cluster.standing.lock().testimony(|node| topology.index_of(node).is_some());
-    let Some(lives) = lives.filter(|_| cluster.node.has_version(STANDING_VERSION)) else { return };
     let others = Vec::from_iter(topology.nodes().iter().map(|node| node.spec.id).filter(|id| *id != cluster.me && cluster.is_alive(*id)));
+    let told = Vec::from_iter(others.iter().cycle().skip(turn % others.len().max(1)).take(count.min(others.len())).copied());
+    let lives = cluster.standing.lock().testimony(|node| if is_of_all { topology.index_of(node).is_some() } else { told.contains(&node) });
+    let Some(lives) = lives.filter(|_| cluster.node.has_version(STANDING_VERSION)) else { return };
     let (lives, deadline) = (encode_lives(&lives), cluster.io.now().plus(ANSWER_MAX));
-    let told = others.iter().cycle().skip(turn % others.len().max(1)).take(count.min(others.len()));
-    all(told.map(|node| cluster.errand(*node, 0, Errand::Lives { lives: &lives }, deadline)).collect()).await;
+    all(told.iter().map(|node| cluster.errand(*node, 0, Errand::Lives { has_grown, lives: &lives }, deadline)).collect()).await;
 }
 
 /// Answers `Errand::Lives`.
-pub fn hear(cluster: &Cluster, ticket: &Ticket, lives: &[u8]) {
+pub fn hear(cluster: &Cluster, ticket: &Ticket, lives: &[u8], has_grown: bool) {
     let topology = cluster.topology();
     match decode_lives(lives) {
         Ok(lives) => cluster.standing.lock().hear(&lives, |node| topology.index_of(node).is_some()),
         Err(_) => cluster.stats.malformed(),
+    }
+    if has_grown {
+        cluster.standing.lock().add_news(News::Heard);
     }
     cluster.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Errand { bytes: &[] });
 }

@@ -54,9 +54,6 @@ impl Shard {
     /// # Errors
     /// As `standing::check_log`.
     pub fn check_log(&self, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
-        if ringkv_engine::Planted::LogEndUnknown.is_in(self.common.io.planted()) {
-            return Ok(());
-        }
         self.cluster.iter().try_for_each(|cluster| standing::check_log(cluster, log, dir, last))
     }
 

@@ -3,13 +3,14 @@
 use super::cancel_tests::ask_first_node;
 use super::hardships::Keys;
 use super::losses::create;
+use super::two_copies::WITNESSED;
 use super::{COMPARED, Run, STUCK, address};
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::air::Air;
-use crate::faults::harm::{Disk, Harm, is_table};
+use crate::faults::harm::{Disk, Harm, is_log, is_table};
 use crate::faults::rot::ACCEPTED;
-use ringkv_base::limits::RF_DEFAULT;
+use ringkv_base::limits::{BLOCK_BYTES, RF_DEFAULT};
 use ringkv_base::prng::{Prng, seeds};
 use ringkv_client::Answer;
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
@@ -98,6 +99,39 @@ fn any_file_is_cut_short() {
 #[ignore = "full tier"]
 fn any_file_or_folder_is_gone() {
     assert_survived(Harm::Gone);
+}
+
+/// `LOG-END` does not have these writes yet, and `STANDING` has. With other cores, the node begins new logs.
+#[test]
+#[ignore = "full tier"]
+fn a_log_that_is_damaged_in_its_last_tenth_of_a_second_is_refused() {
+    for (folder, cores) in [("/data0/g1-s0/", 1), ("/data0/g1-s0/", 2), ("/data0/databases/", 1)] {
+        let (mut run, keys) = filled(1);
+        let (world, machine, began) = (run.world.clone(), run.nodes[HARMED].machine, run.world.now());
+        let (namespace, node) = (keys.space.namespace, address(machine));
+        if folder.contains("databases") {
+            ask_first_node(&run, "set key value");
+        } else {
+            let put = Put { key: b"last", value: b"value", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+            run.converse("a put", async move |io| Quiet::open(io, node).await?.insist(namespace, || Command::Put(put.clone())).await)
+                .unwrap();
+        }
+        world.run_for(WITNESSED);
+        run.fall(HARMED, true);
+        for path in world.tree(machine).into_keys().filter(|path| path.starts_with(folder) && is_log(path)) {
+            for (_, block) in world.written_blocks(machine, Path::new(&path)).into_iter().filter(|(written, _)| *written >= began) {
+                world.rot(machine, Path::new(&path), block * BLOCK_BYTES as u64).unwrap();
+                run.note_harm(HARMED, path.clone(), Harm::WrongBytes);
+            }
+        }
+        run.nodes[HARMED].cores = cores;
+        run.start(HARMED);
+        world.run_for(COMPARED);
+        run.look_after_nodes();
+        let outcome = run.finish();
+        assert!(outcome.timeline.iter().any(|line| line.contains("its log was longer")), "{folder}: {:#?}", outcome.timeline);
+        assert_eq!(outcome.failures, [""; 0]);
+    }
 }
 
 /// The string lies in several tables. Its head survives, and the node with the other copy leaves a cluster of three.

@@ -2,7 +2,7 @@
 //! bug the simulator's checkers find nothing. With it they name the promise that broke.
 
 use super::hardships::Hardship;
-use super::two_copies::Roles;
+use super::two_copies::{Roles, WITNESSED};
 use crate::checks::checker::{Effect, WriteId};
 use crate::checks::final_look::Quiet;
 use crate::clients::scans::{read_all, scan_all};
@@ -67,6 +67,7 @@ cases! {
     SilentLinkKept: two_nodes_need_a_path_that_was_lost => "though one fault came at a time",
     RestoredReplicaVotes: a_replica_returns_on_an_empty_disk => LOST,
     OlderFolderServes: a_replica_returns_on_an_older_folder => LOST,
+    PositionLags: a_replica_is_set_back_by_a_moment => "and its last write",
     FoundsWithoutOrder: an_only_founder_returns_on_an_empty_disk => LOST,
     MajorityNotAsked: the_operator_removes_the_wrong_node => "a change took the live majority away",
     LostPromotesSpares: two_of_six_nodes_are_given_up => "after nodes were lost: ",
@@ -99,7 +100,7 @@ fn assert_breaks_its_promise(bug: Planted) {
         let mut run = Run::without_faults(seed, planted, 6, 1);
         run.found_with(if bug == Planted::FoundsWithoutOrder { 1 } else { 3 }, VNODES);
         Rc::get_mut(&mut run.shared).unwrap().keys = 3;
-        run.air = (bug == Planted::OlderFolderServes || super::shows_at_the_end(bug)).then(|| Air::draw(&run.world, &mut run.prng, false));
+        run.air = super::shows_at_the_end(bug).then(|| Air::draw(&run.world, &mut run.prng, false));
         run.carry_gossip();
         start(&mut run, &REPLICAS);
         steps(&mut run);
@@ -428,6 +429,17 @@ fn harm_one_of_two_copies(run: &mut Run, is_replaced: bool, harm: Harm) {
             run.note_harm(node, path, harm);
         }
     });
+    note_failure(run, played);
+}
+
+fn a_replica_is_set_back_by_a_moment(run: &mut Run) {
+    run.look_at_operator();
+    run.start_operator();
+    let played = run.play_set_back(&Roles { absent: 0, harmed: 1, other: 2, is_replaced: false, pause: WITNESSED }, true);
+    note_failure(run, played);
+}
+
+fn note_failure(run: &mut Run, played: Result<(), String>) {
     if let Err(why) = played
         && run.outcome.failures.is_empty()
     {

@@ -58,6 +58,8 @@ const RARE_FAULTS_WANTED: &[&str] = &[
     Harm::Gone.name(),
     two_copies::OTHER_DOWN,
     two_copies::OTHER_REPLACED,
+    two_copies::SET_BACK_RUNNING,
+    two_copies::SET_BACK_STOPPED,
     hardships::SEVERAL_DEAD,
     hardships::SEVERAL_ROTTEN,
     hardships::SEVERAL_FULL,

@@ -1,4 +1,5 @@
-//! Writes have only two copies. Then one of them is harmed, while the node with the other is down or is replaced (rules I6 to I8).
+//! Writes have only two copies. Then one of them is harmed, while the node with the other is down or is replaced (rules I6 to I8). Or
+//! one is set back to just before those writes, around a power loss of all nodes (rules I1 to I4).
 //!
 //! The third replica returns, so the harmed node and the node that has missed the writes are a majority. They may refuse a key, but must
 //! not show an older value. Only a loss that a node has announced, and that the operator has accepted, may take the missed writes back.
@@ -19,7 +20,11 @@ use std::time::Duration;
 /// What runs count.
 pub(crate) const OTHER_DOWN: &str = "one copy harmed while the other was down";
 pub(crate) const OTHER_REPLACED: &str = "one copy harmed while the other was replaced";
+pub(crate) const SET_BACK_RUNNING: &str = "one copy set back to a moment of its last life";
+pub(crate) const SET_BACK_STOPPED: &str = "one copy set back to before its last start";
 
+/// By then witnesses have stored a position from after a write. The manual promises this.
+pub(super) const WITNESSED: Duration = Duration::from_millis(100);
 const ROUNDS: usize = 3;
 /// By then a node that has started has its links.
 const LINKED: Duration = Duration::from_millis(300);
@@ -55,19 +60,64 @@ impl Run {
         owners.rotate_left(self.prng.below(RF_DEFAULT as u64) as usize);
         let (is_replaced, pause) = (self.prng.one_in(3), Duration::from_millis(self.prng.below(2_000)));
         let roles = Roles { absent: owners[0], harmed: owners[1], other: owners[2], is_replaced, pause };
+        if self.prng.one_in(4) && self.may_lose(&topology) {
+            let is_running = self.prng.one_in(2);
+            return self.play_set_back(&Roles { pause: if is_running { WITNESSED } else { Duration::ZERO }, ..roles }, is_running);
+        }
         // A harm of other files may end the node. With two nodes gone for good, the run would be one of `losses`.
         let harm = if is_replaced { Run::rot_tables } else { any_of(&mut self.prng, &[Run::rot_anything, Run::rot_ends_of_logs]) };
         self.play_two_copies(&roles, harm)
     }
 
+    /// A new namespace, whose keys are on all their replicas.
+    fn make_keys(&mut self, node: usize) -> Result<Keys, String> {
+        let (name, first) = (format!("twice{}", self.world.now().0), address(self.nodes[node].machine));
+        let space = self.converse("making a namespace", async move |io| create_named(&io, first, &name, RF_DEFAULT).await)?;
+        let mut keys = Keys { space, known: vec![None; space.keys as usize] };
+        self.world.run_for(COMPARED);
+        self.write(&mut keys, &[])?;
+        self.await_replicas(&keys)?;
+        Ok(keys)
+    }
+
+    /// The harmed node returns on a copy that was made while it ran, or else while it was down. Its witnesses run when it starts.
+    pub(super) fn play_set_back(&mut self, &Roles { absent, harmed, other, pause, .. }: &Roles, is_running: bool) -> Result<(), String> {
+        let (keys, machine) = (&mut self.make_keys(other)?, self.nodes[harmed].machine);
+        self.fall(absent, false);
+        if !is_running {
+            self.fall(harmed, false);
+        }
+        let copy = self.world.copy_disk(machine);
+        if !is_running {
+            self.start(harmed);
+            self.await_ready();
+            self.world.run_for(LINKED);
+        }
+        // The coordinator keeps the hints, so they are set back with it.
+        self.write_at(address(machine), keys, &[])?;
+        self.world.run_for(pause);
+        let running = Vec::from_iter((0..self.nodes.len()).filter(|node| self.nodes[*node].life.is_some()));
+        running.iter().for_each(|node| self.fall(*node, true));
+        self.world.set_disk(machine, copy);
+        self.nodes[harmed].is_set_back = true;
+        self.happened(if is_running { SET_BACK_RUNNING } else { SET_BACK_STOPPED });
+        running.iter().filter(|node| **node != harmed).for_each(|node| self.start(*node));
+        self.await_ready();
+        self.start(harmed);
+        self.await_ready();
+        self.fall(other, true);
+        self.start(absent);
+        self.await_ready();
+        self.world.run_for(LINKED);
+        self.check_answers(keys, absent, None)?;
+        self.calm();
+        self.await_moves()?;
+        self.await_replicas(keys)
+    }
+
     pub(super) fn play_two_copies(&mut self, roles: &Roles, harm: impl FnOnce(&mut Run, usize)) -> Result<(), String> {
         let (&Roles { absent, harmed, other, is_replaced, pause }, first) = (roles, address(self.nodes[roles.other].machine));
-        let name = format!("twice{}", self.world.now().0);
-        let space = self.converse("making a namespace", async move |io| create_named(&io, first, &name, RF_DEFAULT).await)?;
-        let keys = &mut Keys { space, known: vec![None; space.keys as usize] };
-        self.world.run_for(COMPARED);
-        self.write(keys, &[])?;
-        self.await_replicas(keys)?;
+        let keys = &mut self.make_keys(other)?;
         let before = keys.known.clone();
         self.fall(absent, false);
         // The coordinator keeps the hints, so they are away with it.

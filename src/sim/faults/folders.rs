@@ -80,10 +80,9 @@ impl Run {
     pub(crate) fn draw_mishaps(&mut self) {
         let is_open = self.air.as_ref().is_some_and(|air| !air.was_blocked());
         let faults = self.setup.faults;
-        let is_planted = self.setup.planted == Some(Planted::OlderFolderServes);
         // Its own: seeds are otherwise as they were.
         let mut prng = Prng::new(self.setup.seed ^ 0xF01D_E125);
-        let (sets_back, moves) = (prng.one_in(2) || is_planted, prng.one_in(2));
+        let (sets_back, moves) = (prng.one_in(2), prng.one_in(2));
         self.folders.sets_back = sets_back && self.air.is_some() && faults.crash && faults.moves;
         if prng.one_in(3) || self.setup.planted == Some(Planted::MajorityNotAsked) {
             self.operator.mistake.set(Mistake::Wanted);
@@ -91,7 +90,7 @@ impl Run {
         let node = prng.below(self.founding.nodes().len() as u64) as usize;
         // Clients know only the first addresses, so one founder must keep its own.
         let moves = moves && self.founding.nodes().len() > 1;
-        self.folders.moves = (moves && is_open && faults.crash && !is_planted).then_some((node, MOVES_MAX));
+        self.folders.moves = (moves && is_open && faults.crash).then_some((node, MOVES_MAX));
     }
 
     /// The node has just fallen.

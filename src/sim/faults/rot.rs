@@ -10,6 +10,7 @@ use ringkv_base::prng::Prng;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_engine::Care;
 use ringkv_engine::in_place::STANDING;
+use ringkv_engine::wal::end::LOG_END;
 use ringkv_io::sim::{MachineId, World};
 use std::path::Path;
 use std::sync::Arc;
@@ -25,6 +26,8 @@ pub(crate) const ACCEPTED: &str = "loss accepted";
 /// How often a harm is drawn again that cannot come to its file.
 const DRAWS_MAX: usize = 8;
 const TURNS_A_HARM: u64 = 50;
+/// Replicas open their files after their node listens. The operator looks so often before he trusts them, since a time may be a leap.
+const LOOKS_AT_REPLICAS: u32 = 100;
 
 /// What has happened to the files of one node.
 #[derive(Default)]
@@ -34,6 +37,7 @@ pub(crate) struct Harms {
     pub awaits_start: bool,
     /// Only other nodes can tell whether `STANDING` has lost something.
     awaits_witnesses: bool,
+    looks_left: u32,
 }
 
 impl Harms {
@@ -131,7 +135,8 @@ impl Run {
         }
     }
 
-    /// The node falls, and the newest file of each of its logs is harmed. The latest writes lie there.
+    /// The node falls, and the newest file of each of its logs is harmed. The latest writes lie there. In half of the cases `LOG-END`
+    /// goes too, and the node may come back with more cores.
     pub(crate) fn rot_ends_of_logs(&mut self, node: usize) {
         let prng = &mut self.prng_of_harm(node);
         self.nodes[node].rotten_until = Some(self.world.now());
@@ -139,9 +144,17 @@ impl Run {
         let (world, harm) = (self.world.clone(), any_of(prng, &[Harm::WrongBytes, Harm::WrongBytes, Harm::Gone]));
         let disk = Disk { world: &world, machine: self.nodes[node].machine };
         let logs = Vec::from_iter(disk.kinds(&format!("{}/", self.nodes[node].data())).into_values().flatten().filter(|path| is_log(path)));
+        let is_end_gone = prng.one_in(2);
         let ends = logs.chunk_by(|one, two| Path::new(one).parent() == Path::new(two).parent()).filter_map(|files| disk.newest(files));
         for path in Vec::from_iter(ends.filter(|path| disk.harm(path, harm, prng))) {
             self.note_harm(node, path.clone(), harm);
+            if is_end_gone {
+                drop(world.lose(disk.machine, &Path::new(path).with_file_name(LOG_END)));
+            }
+        }
+        if is_end_gone && prng.one_in(2) {
+            self.nodes[node].cores += 1;
+            self.specs[node].cores = self.nodes[node].cores;
         }
     }
 
@@ -207,6 +220,11 @@ impl Run {
         let Some(life) = self.nodes[node].life.as_mut().filter(|_| is_due) else { return };
         if !std::mem::replace(&mut life.is_scrubbed, true) {
             care.order_scrub();
+            let harms = &mut self.nodes[node].harms;
+            let is_of_replica = |path: &String| path.contains("/databases") && !is_table(path);
+            harms.looks_left = if harms.paths.iter().any(is_of_replica) { LOOKS_AT_REPLICAS } else { 0 };
+        } else if self.nodes[node].harms.looks_left > 0 {
+            self.nodes[node].harms.looks_left -= 1;
         } else if found.scrub_percent.is_none() && found.waiting_tables + found.lost_ranges == 0 {
             (self.nodes[node].rotten_until, self.nodes[node].harms.awaits_witnesses) = (None, false);
             self.note(format!("node {} is sound", node + 1));
