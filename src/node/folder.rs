@@ -60,8 +60,8 @@ pub(super) fn tell_of_old_data(plan: &Plan, warn: &dyn Fn(&str)) {
     for name in names(&plan.data).unwrap_or_default().iter().filter(|name| name.starts_with(SET_BACK)) {
         let path = in_shell(&plan.data.join(name).to_string_lossy());
         warn(&format!(
-            "{path} has data that this node has set aside. Remove it once `ringkv cluster status` shows no move and no bad placement. After \
-             an alarm or an accepted loss, check your keys first"
+            "{path} has data that this node has set aside. Remove it once `ringkv cluster status` shows no move and no bad placement. \
+             After an alarm or an accepted loss, check your keys first"
         ));
     }
 }
