@@ -15,7 +15,8 @@
 //! 5. A refused node heals on an empty folder (I4). The member that has that decided calls `retire` for the node's earlier folders.
 //!
 //! The chain vouches only for the record. So the record vouches for the rest of the folder: the owner of each log calls `note_log` while
-//! it runs, and `lacks_records` before it uses the log again.
+//! it runs, and `lacks_records` before it uses the log again. A log also names the last life that opened it, because a log from before a
+//! healing may be the longer one.
 
 use crate::coordinator::Planted;
 use crate::groups::GroupId;
@@ -59,6 +60,19 @@ pub struct Moment {
     pub name: u64,
 }
 
+impl Moment {
+    /// Two `u64`: position and name.
+    pub fn encode(self) -> Vec<u8> {
+        [self.position, self.name].map(u64::to_le_bytes).concat()
+    }
+
+    /// # Errors
+    /// The bytes end too soon.
+    pub fn read(reader: &mut Reader<'_>) -> Result<Moment, Malformed> {
+        Ok(Moment { position: reader.u64()?, name: reader.u64()? })
+    }
+}
+
 /// Each life is four `u64`: node, folder, position and name.
 pub fn encode_lives(lives: &[Life]) -> Vec<u8> {
     lives.iter().flat_map(|life| [life.node, life.folder, life.moment.position, life.moment.name]).flat_map(u64::to_le_bytes).collect()
@@ -69,13 +83,9 @@ pub fn encode_lives(lives: &[Life]) -> Vec<u8> {
 pub fn decode_lives(bytes: &[u8]) -> Result<Vec<Life>, Malformed> {
     let (reader, mut lives) = (&mut Reader::new(bytes), Vec::new());
     while !reader.is_empty() {
-        lives.push(Life { node: reader.u64()?, folder: reader.u64()?, moment: read_moment(reader)? });
+        lives.push(Life { node: reader.u64()?, folder: reader.u64()?, moment: Moment::read(reader)? });
     }
     Ok(lives)
-}
-
-fn read_moment(reader: &mut Reader<'_>) -> Result<Moment, Malformed> {
-    Ok(Moment { position: reader.u64()?, name: reader.u64()? })
 }
 
 /// What is known of one folder of another node. A position of 0 is nothing.
@@ -104,6 +114,15 @@ impl Log {
             Log::Core(core) => CORE_KEYS + u64::from(core),
         }
     }
+}
+
+/// What a start finds of a log.
+#[derive(Clone, Copy, Debug)]
+pub struct Found {
+    /// Its last record.
+    pub last: u64,
+    /// The first moment of the last life that opened it, if it names one.
+    pub life: Option<Moment>,
 }
 
 /// How a node has served on a folder.
@@ -170,7 +189,7 @@ impl Record {
             2 => Served::WithPeers,
             _ => return Err(Malformed("unknown flags")),
         };
-        let chain: VecDeque<Moment> = (0..reader.u64()?).map(|_| read_moment(reader)).collect::<Result<_, _>>()?;
+        let chain: VecDeque<Moment> = (0..reader.u64()?).map(|_| Moment::read(reader)).collect::<Result<_, _>>()?;
         let generation = reader.u64()?;
         let logs: BTreeMap<u64, u64> = (0..reader.u64()?).map(|_| Ok((reader.u64()?, reader.u64()?))).collect::<Result<_, _>>()?;
         if chain.len() > CHAIN_MAX || logs.len() > LOGS_MAX || position > u64::MAX / 2 {
@@ -178,7 +197,7 @@ impl Record {
         }
         let mut others = BTreeMap::new();
         while !reader.is_empty() {
-            others.insert((reader.u64()?, reader.u64()?), Witnessed { met: read_moment(reader)?, heard: read_moment(reader)? });
+            others.insert((reader.u64()?, reader.u64()?), Witnessed { met: Moment::read(reader)?, heard: Moment::read(reader)? });
         }
         Ok(Record { restores, folder, position, is_refused: flags & 1 == 1, served, chain, generation, logs, others })
     }
@@ -188,15 +207,17 @@ impl Record {
         !self.others.is_empty()
     }
 
-    /// Whether a core has had more than the `last` record of its log in this layout. A start must ask before it moves the data to other
+    /// Whether a core has had more than what was found of its log in this layout. A start must ask before it moves the data to other
     /// cores or finds the folder empty, because `Standing::begin` then forgets the logs.
-    pub fn has_had_more(&self, restores: u16, generation: u64, core: u16, last: u64) -> bool {
-        let is_short = self.generation == generation && self.lacks_records(Log::Core(core), last);
+    pub fn has_had_more(&self, restores: u16, generation: u64, core: u16, found: Found) -> bool {
+        let is_short = self.generation == generation && self.lacks_records(Log::Core(core), found);
         self.restores == u64::from(restores) && (self.generation > generation || is_short)
     }
 
-    fn lacks_records(&self, log: Log, last: u64) -> bool {
-        self.logs.get(&log.key()).is_some_and(|durable| *durable > last)
+    fn lacks_records(&self, log: Log, found: Found) -> bool {
+        let is_forgotten = |life: Moment| self.chain.len() == CHAIN_MAX && life.position < self.chain[0].position;
+        let is_foreign = found.life.is_some_and(|life| !self.chain.contains(&life) && !is_forgotten(life));
+        self.logs.get(&log.key()).is_some_and(|durable| *durable > found.last || is_foreign)
     }
 
     fn has_met(&self, life: &Life) -> bool {
@@ -341,9 +362,14 @@ impl Standing {
         self.news.take()
     }
 
-    /// The log was durable beyond its `last` record: it is gone, cut short, or from an older copy.
-    pub fn lacks_records(&self, log: Log, last: u64) -> bool {
-        self.record.lacks_records(log, last)
+    /// The log is gone, cut short, or from another copy of the folder.
+    pub fn lacks_records(&self, log: Log, found: Found) -> bool {
+        self.record.lacks_records(log, found)
+    }
+
+    /// What a log names once it has passed that check. None: this life is not durable yet, so a later chain may lack it.
+    pub fn life(&self) -> Option<Moment> {
+        self.stored.as_ref()?.chain.back().copied()
     }
 
     /// Returns true once that is durable. Only then may the log be removed.

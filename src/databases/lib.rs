@@ -76,7 +76,7 @@ pub use supervisor::{ReplicaSize, Replicas, run_core};
 
 use ringkv_base::metrics::Report;
 use ringkv_engine::EngineError;
-use ringkv_io::Io;
+use ringkv_io::{Boxed, Io};
 use ringkv_keyspace::readers::follower::Follower;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
@@ -139,9 +139,9 @@ pub trait Host {
     fn note_log(&self, _durable: u64) {}
 
     /// # Errors
-    /// Damage: the log in this folder has had more than its `last` record.
-    fn check_log(&self, _root: &Path, _last: u64) -> Result<(), EngineError> {
-        Ok(())
+    /// Damage: the log in this folder has had more than its `last` record, or is of another copy of the node.
+    fn check_log<'a>(&'a self, _dir: &'a Path, _last: u64) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async { Ok(()) })
     }
 }
 

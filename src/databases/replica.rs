@@ -141,7 +141,7 @@ impl Replica {
         store.allow_changes(io).await?;
         let Recovered { group, places, reader } = folder::read_log(io, root, &begun).await?;
         let (log, _) = Wal::start(io, &root.join(LOG), log_config(config, &begun), reader).await?;
-        setup.host.check_log(root, log.last())?;
+        setup.host.check_log(&root.join(LOG), log.last()).await?;
         let leases = Leases::new(io.read_clock(), begun.lives, setup.last_life != Ended::Founded && begun.lives > 1);
         let interval = Interval::new(&group, begun.lives, begun.is_marked);
         let (out, lease_acks, promises, pending, heard) = Default::default();

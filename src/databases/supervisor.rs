@@ -234,8 +234,8 @@ impl Host for NodeHost {
         self.core.shard.note_log(Log::Replica(self.group), durable);
     }
 
-    fn check_log(&self, root: &Path, last: u64) -> Result<(), EngineError> {
-        self.core.shard.check_log(Log::Replica(self.group), root, last)
+    fn check_log<'a>(&'a self, dir: &'a Path, last: u64) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(self.core.shard.check_log(Log::Replica(self.group), dir, last))
     }
 
     fn set_follower(&self, follower: &Rc<Follower>) {

@@ -18,6 +18,8 @@ use std::path::PathBuf;
 
 /// The name of the file in which a node of a cluster keeps its lives.
 pub const STANDING: &str = "STANDING";
+/// The name of the file beside a log that names the last of those lives that has opened it.
+pub const LIFE: &str = "LIFE";
 /// The bytes of a slot before its record.
 pub const HEAD_BYTES: usize = 20;
 

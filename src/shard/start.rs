@@ -161,7 +161,8 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
     let (core, last) = (io.core() as u16, engine.last());
     let shard = assemble(io, mailbox, plan, engine, &layout, None, None).await?;
-    let check_log = || shard.check_log(Log::Core(core), &layout.shard_dir(core), last);
+    let dir = layout.shard_dir(core);
+    let check_log = || shard.check_log(Log::Core(core), &dir, last);
     if shard.cluster.is_none() {
         shard.redis.crossing.load().await?;
     }
@@ -180,7 +181,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
             Some(cluster) => Some(standing::Keeper::open(cluster, &plan.data, layout.generation()).await?),
             None => None,
         };
-        check_log()?;
+        check_log().await?;
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
         let told = plan.cluster.iter().map(|cluster| &cluster.founding).chain(&renewed).max_by_key(|topology| topology.epoch());
@@ -207,7 +208,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
             match next_mail(io, mailbox, plan).await? {
                 (_, Mail::Namespaces(table)) => shard.set_namespaces(table),
                 // Core 0 has read `STANDING` by then.
-                (_, Mail::Topology(topology)) => check_log().map(|()| learn_topology(&shard, &topology))?,
+                (_, Mail::Topology(topology)) => check_log().await.map(|()| learn_topology(&shard, &topology))?,
                 (_, Mail::Serve { clock }) => break agree_on_clocks(&shard, clock),
                 (_, Mail::Opened(Err(why))) => return Err(StartFailure::Other(why)),
                 _ => {}

@@ -4,7 +4,7 @@ import argparse
 import shutil
 from pathlib import Path
 
-from tests.harness.nodes import Node, cluster
+from tests.harness.nodes import Node, await_whole, cluster
 from tests.harness.processes import new_path, options, run_test, wait_for
 
 SHORTER = "its log was longer when the node last ran"
@@ -27,8 +27,39 @@ def write_and_stop(node: Node) -> Path:
     return Path(shutil.copytree(node.data, new_path("copy")))
 
 
+def put_back(node: Node, part: str, source: Path) -> None:
+    shutil.rmtree(node.data / part)
+    shutil.copytree(source / part, node.data / part)
+
+
+def check_parts_from_before_a_healing(nodes: list[Node], older: Path) -> None:
+    """Their logs are longer than those that the healing has begun."""
+    node = nodes[0].restart()
+    await_whole(nodes)
+    for number in range(30):
+        node.tool("put", "key", number, "--level", "all", "--database", 0)
+    longer = write_and_stop(node)
+    put_back(node, "", older)
+
+    def has_begun() -> bool:
+        node.kill()
+        node.spawn()
+        return node.await_line("ready |Each start tries to heal it")[0] == "ready "
+
+    wait_for("the node heals", has_begun)
+    node.ready()
+    wait_for("the node has its data", lambda: "nothing moves" in node.tool("cluster", "status"))
+    await_whole(nodes)
+    write_and_stop(node)
+    put_back(node, "databases", longer)
+    node.spawn()
+    node.await_line(SHORTER)
+    node.kill()
+
+
 def check(_: argparse.Namespace) -> None:
-    node = cluster(3, "--vnodes", 16, "--memory", "128MiB")[0]
+    nodes = cluster(3, "--vnodes", 16, "--memory", "128MiB")
+    node = nodes[0]
     older = write_and_stop(node)
     newest = write_and_stop(node.restart())
     for part, source in (("g1-s0", older), ("databases", older), ("databases", None), ("databases/log", None)):
@@ -42,6 +73,7 @@ def check(_: argparse.Namespace) -> None:
         # The last life stays, because the other nodes may have met it.
         shutil.rmtree(node.data / part.split("/")[0])
         shutil.copytree(newest / part.split("/")[0], node.data / part.split("/")[0])
+    check_parts_from_before_a_healing(nodes, older)
     node.flags = [flag for flag in node.flags if not flag.startswith(("--founders", "--node-id", "--gossip", "--cluster-key"))]
     node.spawn()
     node.await_line("is that of a member of a cluster")

@@ -217,13 +217,13 @@ fn a_log_must_reach_what_was_noted_until_it_is_forgotten_or_the_cores_change() {
     logs.iter().for_each(|log| node.standing.note_log(*log, 7));
     node.store();
     node.start(11);
-    assert!(logs.iter().all(|log| node.standing.lacks_records(*log, 6) && !node.standing.lacks_records(*log, 7)));
+    assert!(logs.iter().all(|log| node.standing.lacks_records(*log, ending_at(6)) && !node.standing.lacks_records(*log, ending_at(7))));
     assert!(!node.standing.forget_log(Log::Replica(300)));
     node.store();
     assert!(node.standing.forget_log(Log::Replica(300)));
     let stored = Record::decode(&node.disk.unwrap()).ok();
     let standing = Standing::begin(stored, Start { node: 1, name: 12, restores: 0, generation: 2, is_empty: false, planted: None });
-    assert_eq!(logs.map(|log| standing.lacks_records(log, 0)), [false, true, false]);
+    assert_eq!(logs.map(|log| standing.lacks_records(log, ending_at(0))), [false, true, false]);
 }
 
 #[test]
@@ -231,9 +231,29 @@ fn the_logs_of_earlier_cores_are_checked_and_an_earlier_layout_is_refused() {
     let mut node = Node::new(1, 10);
     node.standing.note_log(Log::Core(1), 7);
     let record = node.standing.next_record(&[]);
-    let has_had_more = |restores, generation, last| record.has_had_more(restores, generation, 1, last);
+    let has_had_more = |restores, generation, last| record.has_had_more(restores, generation, 1, ending_at(last));
     assert!(has_had_more(0, 1, 6) && !has_had_more(0, 1, 7));
     assert!(has_had_more(0, 0, 7), "the layout was set back");
     assert!(!has_had_more(0, 2, 0), "a crash came between the move and the next record");
     assert!(!has_had_more(1, 0, 0), "a restore sets all back on purpose");
+}
+
+fn ending_at(last: u64) -> Found {
+    Found { last, life: None }
+}
+
+#[test]
+fn a_longer_log_of_another_folder_or_of_a_clone_is_refused() {
+    let (log, mut node) = (Log::Replica(0), Node::new(1, 10));
+    let is_refused = |node: &Node, life| node.standing.lacks_records(log, Found { last: 99, life });
+    let (own, before_healing) = (node.standing.life(), Node::new(1, 20).standing.life());
+    assert!(!is_refused(&node, before_healing), "a restore begins a new record beside the old logs");
+    node.standing.note_log(log, 7);
+    node.store();
+    let mut clone = Node { id: 1, disk: node.disk.clone(), standing: Standing::default() };
+    clone.start(30);
+    node.start(11);
+    assert_eq!([own, before_healing, clone.standing.life()].map(|life| is_refused(&node, life)), [false, true, true]);
+    (0..CHAIN_MAX as u64).for_each(|name| node.start(100 + name));
+    assert!(!is_refused(&node, own), "many starts have ended before they opened the log");
 }

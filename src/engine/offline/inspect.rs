@@ -11,7 +11,7 @@ use crate::format::layout::LAYOUT;
 use crate::format::layout::{BadLayout, Layout, parse_layout};
 use crate::format::manifest::{self, Edit, TableId, TableRecord};
 use crate::format::{Identity, parse_cell, parse_place, unescape};
-use crate::in_place::{InPlace, STANDING};
+use crate::in_place::{InPlace, LIFE, STANDING};
 use crate::lsm::manifest::{CURRENT, read_file};
 use crate::space::room::RESERVE;
 use crate::wal::end::{LOG_END, LogEnd};
@@ -188,7 +188,7 @@ pub async fn inspect(io: &Io, path: &Path, options: Options) -> Result<Inspectio
         _ if name.starts_with("MANIFEST-") => tell_manifest(io, path, &name, &mut telling).await?,
         _ if name.starts_with(LAYOUT) => tell_layout(io, path, &mut telling).await?,
         _ if name.starts_with(CURRENT) => tell_current(io, path, &mut telling).await?,
-        _ if name == LOG_END || name == STANDING => tell_record(io, path, bytes, &mut telling).await?,
+        _ if name == LOG_END || name == STANDING || name == LIFE => tell_record(io, path, bytes, &mut telling).await?,
         _ if name == "lock" => telling.say(Line::new("lock").with("is", "held by the process that runs on this folder; nothing is in it")),
         _ if name == RESERVE => {
             telling.say(Line::new("reserve").with("is", "room for flushes and merges on a full disk; its content means nothing"))
@@ -253,7 +253,7 @@ async fn tell_current(io: &Io, path: &Path, telling: &mut Telling) -> Result<(),
     Ok(())
 }
 
-/// A file of two slots. The engine does not know what the record of `STANDING` means.
+/// A file of two slots. The engine does not know what the records of `STANDING` and `LIFE` mean.
 async fn tell_record(io: &Io, path: &Path, bytes: u64, telling: &mut Telling) -> Result<(), EngineError> {
     let line = if let Some(dir) = path.parent().filter(|_| path.ends_with(LOG_END)) {
         LogEnd::open(io, dir).await.map(|end| Line::new("log end").with("durable up to record", end.durable))

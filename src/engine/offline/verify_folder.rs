@@ -12,6 +12,7 @@ use crate::format::layout::{BadLayout, LAYOUT, Layout, parse_layout};
 use crate::format::manifest::TableId;
 use crate::format::table::Header;
 use crate::format::wal::{LogRecord, parse_record};
+use crate::in_place::LIFE;
 use crate::lsm::manifest::{self, CURRENT, FileBytes, State, read_file};
 use crate::lsm::tables::cache_id;
 use crate::space::room::RESERVE;
@@ -202,7 +203,7 @@ impl Look<'_> {
             Some((state, manifest)) => {
                 self.name_tables(state);
                 self.log(layout.identity, &name, &entries, state.released).await;
-                let known = |entry: &str| [CURRENT, manifest, RESERVE, LOG_END].contains(&entry) || segment_number(entry).is_some();
+                let known = |entry: &str| [CURRENT, manifest, RESERVE, LOG_END, LIFE].contains(&entry) || segment_number(entry).is_some();
                 for entry in entries.iter().filter(|entry| !known(&entry.name)) {
                     self.say(format!("{name}/{}: left over, {} bytes", entry.name, entry.bytes));
                 }

@@ -5,17 +5,17 @@ use super::folder::store_renewal;
 use super::reach::Reach;
 use super::visit::{VISIT_MAX, ask_renewal};
 use crate::cluster::Cluster;
-use ringkv_base::codec::Malformed;
+use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
 use ringkv_base::time::Mono;
 use ringkv_cluster::liveness::registry::Members;
 use ringkv_cluster::standing::{
-    Log, NOTE_EVERY, News, RECORD_BYTES_MAX, Record, Served, SetBack, Standing, Start, decode_lives, encode_lives,
+    Found, Log, Moment, NOTE_EVERY, News, RECORD_BYTES_MAX, Record, Served, SetBack, Standing, Start, decode_lives, encode_lives,
 };
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
-use ringkv_engine::folder::recover::{NodeStore, shard_name};
-use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
+use ringkv_engine::folder::recover::{NodeStore, remove_all, shard_name};
+use ringkv_engine::in_place::{HEAD_BYTES, InPlace, LIFE, STANDING};
 use ringkv_io::disk::trouble::is_of_the_medium;
 use ringkv_io::executor::signal::{all, race};
 use ringkv_io::{Boxed, Class, Io, SocketAddr};
@@ -47,7 +47,7 @@ const RENEWAL_MAX: Duration = Duration::from_secs(2);
 /// After so many failed writes of the record, the node acknowledges nothing more. Its witnesses could not tell later copies apart.
 const FAILURES_MAX: u32 = 3;
 const LOG_WAS_LONGER: Malformed =
-    Malformed("its log was longer when the node last ran, so a part of the data folder is gone or older than the rest");
+    Malformed("its log was longer when the node last ran, or another one, so a part of the data folder is gone or older than the rest");
 
 /// Call `open` before anything else is stored, and then `check` and `start`, before any link is wanted.
 pub struct Keeper {
@@ -250,18 +250,45 @@ pub fn check_layout<'a>(cluster: &'a Cluster, data: &'a Path, layout: &NodeStore
     let (generation, logs) = layout.previous_logs().unwrap_or_else(|| (layout.generation(), [(0, last)].into()));
     Box::pin(async move {
         let (_, Some(record)) = read(&cluster.io, data).await? else { return Ok(()) };
-        let short = logs.into_iter().find(|(core, last)| record.has_had_more(cluster.key.restores(), generation, *core, *last));
-        short.map_or(Ok(()), |(core, _)| refuse_log(cluster, &data.join(shard_name(generation, core))))
+        for (core, last) in logs {
+            let dir = data.join(shard_name(generation, core));
+            let (_, life) = read_life(&cluster.io, &dir).await?;
+            if record.has_had_more(cluster.key.restores(), generation, core, Found { last, life }) {
+                return refuse_log(cluster, &dir);
+            }
+        }
+        Ok(())
     })
 }
 
-/// Call it after `Keeper::open`, and before the log in `dir` is used.
+/// Call it after `Keeper::open`, and before the log in `dir` is used. The log names this life from then on.
 ///
 /// # Errors
-/// Damage: the log has had more than its `last` record.
-pub fn check_log(cluster: &Cluster, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
-    let is_short = cluster.standing.lock().lacks_records(log, last);
-    if is_short { refuse_log(cluster, dir) } else { Ok(()) }
+/// Damage: the log has had more than its `last` record, or is of another copy of the folder. Of the disk, unless it is only full.
+pub fn check_log<'a>(cluster: &'a Cluster, log: Log, dir: &'a Path, last: u64) -> Boxed<'a, Result<(), EngineError>> {
+    Box::pin(async move {
+        let (mut file, life) = read_life(&cluster.io, dir).await?;
+        if cluster.standing.lock().lacks_records(log, Found { last, life }) {
+            return refuse_log(cluster, dir);
+        }
+        let own = cluster.standing.lock().life();
+        let written = match own {
+            Some(own) if life == Some(own) => return Ok(()),
+            Some(own) => file.write(&own.encode()).await.map_err(EngineError::from),
+            None => Err(EngineError::DiskFull),
+        };
+        match written {
+            // The old name may be from before a restore. A log without one is judged by its length alone.
+            Err(error) if error.is_disk_full() => remove_all(&cluster.io, &dir.join(LIFE)).await,
+            written => written,
+        }
+    })
+}
+
+async fn read_life(io: &Io, dir: &Path) -> Result<(InPlace, Option<Moment>), EngineError> {
+    let (file, stored) = InPlace::open(io, dir.join(LIFE), BLOCK_BYTES).await?;
+    let life = stored.map(|bytes| Moment::read(&mut Reader::new(&bytes))).transpose();
+    Ok((file, life.map_err(|what| EngineError::corrupt(&dir.join(LIFE).display().to_string(), 0, what))?))
 }
 
 fn refuse_log(cluster: &Cluster, dir: &Path) -> Result<(), EngineError> {

@@ -53,8 +53,9 @@ impl Shard {
 
     /// # Errors
     /// As `standing::check_log`.
-    pub fn check_log(&self, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
-        self.cluster.iter().try_for_each(|cluster| standing::check_log(cluster, log, dir, last))
+    pub async fn check_log(&self, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
+        let Some(cluster) = &self.cluster else { return Ok(()) };
+        standing::check_log(cluster, log, dir, last).await
     }
 
     /// How many replicas databases and strict namespaces have, if there are so many nodes.
