@@ -159,9 +159,8 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
-    let (core, last) = (io.core() as u16, engine.last());
+    let (core, last, dir) = (io.core() as u16, engine.last(), layout.shard_dir(io.core() as u16));
     let shard = assemble(io, mailbox, plan, engine, &layout, None, None).await?;
-    let dir = layout.shard_dir(core);
     let check_log = || shard.check_log(Log::Core(core), &dir, last);
     if shard.cluster.is_none() {
         shard.redis.crossing.load().await?;
