@@ -96,9 +96,9 @@ fn twenty_nodes_of_sixteen_cores_need_few_sockets() {
 
 /// Runs a command for longer than an election takes. Returns its answer.
 fn run_without_election(cluster: &mut Cluster, words: &[&[u8]]) -> String {
-    // Simulated time passes only when a core reads its clock.
+    // Simulated time passes only when a core reads its clock. With twice this pause, its timers alone fill a core.
     for id in cluster.members() {
-        cluster.world.faults(cluster.node(id).machine, |faults| (faults.pause_one_in, faults.pause_us_max) = (1, 2_000));
+        cluster.world.faults(cluster.node(id).machine, |faults| (faults.pause_one_in, faults.pause_us_max) = (1, 1_000));
     }
     let (terms, began) = (cluster.sum("partition_terms"), cluster.world.now());
     let answer = cluster.talk(600, (1, REDIS), vec![request(words)]);

@@ -65,6 +65,8 @@ fn a_move_whose_damaged_source_needs_a_dead_node_advises_to_cancel_first() {
     run.air = Some(Air::draw(&run.world, &mut run.prng, false));
     run.boot().unwrap();
     run.await_version().unwrap();
+    // A node that is ready may still lack its links.
+    run.world.run_for(COMPARED);
     let machine = run.nodes[0].machine;
     for round in 0..3 {
         run.converse("writing", move |io| fill(io, address(machine), FIRST_NAMESPACE, round)).unwrap();

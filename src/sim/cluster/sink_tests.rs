@@ -96,6 +96,7 @@ fn changed(planted: Option<Planted>, change: Change) -> (Run, Description) {
     let mut run = new_cluster(planted);
     run.await_version().unwrap();
     create_namespace(&mut run, "newest", 3).unwrap();
+    run.world.run_for(COMPARED);
     let map = ask_cells(&mut run, 0, &Ask::Change { name: "newe".to_owned(), change });
     run.world.run_for(COMPARED);
     (run, map)

@@ -3,7 +3,9 @@
 use super::blocked_tests::{KEYS, ask, pass_ms, send};
 use super::directed::{Directed, keys};
 use crate::databases::{Talk, pipeline};
+use crate::faults::harm::is_log;
 use ringkv_io::Task;
+use std::path::Path;
 use std::time::Duration;
 
 /// The disk operations and the sends of all nodes during `work`.
@@ -12,6 +14,18 @@ fn cost(cluster: &Directed, work: impl FnOnce()) -> (u64, u64) {
     let before = counts();
     work();
     (counts().0 - before.0, counts().1 - before.1)
+}
+
+/// The blocks that the logs of all nodes get during `work`. Each flush takes at least one.
+fn log_blocks(cluster: &Directed, work: impl FnOnce()) -> usize {
+    let (world, began) = (&cluster.run.world, cluster.run.world.now());
+    work();
+    let of_node = |node| {
+        let (machine, tree) = (cluster.machine(node), world.tree(cluster.machine(node)));
+        let blocks = tree.keys().filter(|path| is_log(path)).flat_map(|path| world.written_blocks(machine, Path::new(path)));
+        blocks.filter(|(written, _)| *written > began).count()
+    };
+    (0..3).map(of_node).sum()
 }
 
 /// One client for each key repeats some round trips, with a pause in between. Its key stands in the place of `@`.
@@ -78,8 +92,8 @@ fn a_crossing_write_that_changes_nothing_logs_nothing() {
 fn fields_that_expire_one_by_one_share_their_flushes() {
     let cluster = Directed::steady();
     ask(&cluster, &Vec::from_iter((0..200).map(|field| format!("hsetex h px {} fields 1 {field} v", 500 + 3 * field))).join("; "));
-    let [(expiring, _), (idle, _)] = [(); 2].map(|()| cost(&cluster, || pass_ms(&cluster, 1_300)));
-    assert!(expiring < idle + 200, "{expiring} and {idle}");
+    let [expiring, idle] = [(); 2].map(|()| log_blocks(&cluster, || pass_ms(&cluster, 1_300)));
+    assert!((idle + 1..idle + 200).contains(&expiring), "{expiring} and {idle}");
     assert_eq!(ask(&cluster, "keys *"), "");
 }
 
