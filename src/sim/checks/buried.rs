@@ -10,12 +10,14 @@ use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 /// Values that go in a round, about as many bytes each as the smallest memtable has: few, so that not all nodes merge at a time.
 const VALUES: u32 = 6;
 const VALUE_BYTES: usize = 60_000;
+/// Later rounds overwrite these, so a run that fails ends soon.
+const ROUNDS_KEPT: u32 = 8;
 
 /// Writes something over all vnodes.
 pub(crate) async fn fill(io: Io, node: SocketAddr, namespace: NamespaceId, round: u32) -> Result<(), String> {
     let mut quiet = Quiet::open(io, node).await?;
     for number in 0..VALUES {
-        let (name, value) = (format!("filler {round} {number}"), vec![round as u8; VALUE_BYTES]);
+        let (name, value) = (format!("filler {} {number}", round % ROUNDS_KEPT), vec![round as u8; VALUE_BYTES]);
         let options = WriteOptions::default();
         let put = Put { key: name.as_bytes(), value: &value, ttl_ms: 0, condition: Condition::Always, write: options };
         quiet.insist(namespace, || Command::Put(put.clone())).await?;

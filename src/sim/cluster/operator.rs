@@ -82,6 +82,10 @@ pub(crate) struct Order {
 /// What operator and run share.
 pub(crate) struct Operator {
     order: RefCell<Option<Order>>,
+    /// How often it was sent.
+    tries: Cell<u32>,
+    /// An order was refused after an earlier try, which a node may have accepted and will then complete.
+    may_be_decided_late: Cell<bool>,
     /// How orders ended: kind, whether it is decided, what was said.
     ended: RefCell<Vec<(&'static str, bool, String)>>,
     pub mistake: Cell<Mistake>,
@@ -110,6 +114,8 @@ impl Operator {
         Operator {
             unaware: RefCell::new(addresses.collect()),
             order: RefCell::default(),
+            tries: Cell::new(0),
+            may_be_decided_late: Cell::new(false),
             ended: RefCell::default(),
             mistake: Cell::new(Mistake::Never),
             promise: RefCell::default(),
@@ -196,6 +202,7 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
         if kind == CANCEL {
             operator.cancels_until.set(io.now().plus(crate::cluster::STUCK));
         }
+        operator.tries.update(|tries| tries + 1);
         match orders::send(&mut quiet, &words).await? {
             Ok(Answer::Text(said)) => {
                 // Another change may have come between the two.
@@ -246,6 +253,8 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
 
 fn end(operator: &Operator, kind: &'static str, decided: bool, said: String) {
     operator.await_epoch_of(&said);
+    let was_repeated = operator.tries.take() > 1;
+    operator.may_be_decided_late.update(|may| may || was_repeated && !decided);
     operator.ended.borrow_mut().push((kind, decided, said));
     operator.order.take();
 }
@@ -611,11 +620,15 @@ impl Run {
             if self.operator.is_idle() {
                 match self.dead_member() {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
+                    None if self.world.now() < heard && self.operator.may_be_decided_late.get() => {}
                     None if self.rotten_node().is_some() => {}
                     None if self.is_one_healing() && !self.has_met_the_limit() => {}
                     // A change can end before a node that it has let in listens.
                     None if (0..self.nodes.len()).any(|node| self.nodes[node].life.is_some() && !self.listens(node)) => {}
-                    None => return Ok(()),
+                    None => {
+                        self.operator.may_be_decided_late.set(false);
+                        return Ok(());
+                    }
                     Some(dead) => match advised.take() {
                         Some(words) => self.order(words, LEAVE),
                         None => self.see_to(dead),
