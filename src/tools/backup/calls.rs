@@ -4,9 +4,12 @@ use super::{say, show};
 use ringkv_base::limits::DATABASES;
 use ringkv_client::{Answer, Client, ClientError, Data};
 use ringkv_wire::command::{Call, Command, ErrorCode};
+use std::time::{Duration, Instant};
 
 /// The pauses between so many tries add up to several seconds, which is longer than an election.
 const TRIES: u32 = 10;
+/// Each try may last a whole deadline. After the second one, they end when no request has ended for this long.
+const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Where keys lie.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,8 +77,9 @@ pub(super) type Outcome<T = Data> = Result<T, ClientError>;
 pub(super) fn run<T>(client: &mut Client, commands: &[Command<'_>], read: fn(Answer) -> Outcome<T>) -> Result<Vec<Outcome<T>>, String> {
     let mut outcomes: Vec<Outcome<T>> = commands.iter().map(|_| Err(ClientError::TimedOut)).collect();
     let mut open: Vec<usize> = (0..commands.len()).collect();
+    let mut advanced = Instant::now();
     for attempt in 0..TRIES {
-        if open.is_empty() {
+        if open.is_empty() || attempt > 1 && advanced.elapsed() > PATIENCE {
             break;
         }
         if attempt > 0 {
@@ -86,7 +90,9 @@ pub(super) fn run<T>(client: &mut Client, commands: &[Command<'_>], read: fn(Ans
         for (at, outcome) in open.iter().zip(pipeline.run()) {
             outcomes[*at] = outcome.and_then(read);
         }
-        open.retain(|at| outcomes[*at].as_ref().is_err_and(is_transient));
+        if open.extract_if(.., |at| !outcomes[*at].as_ref().is_err_and(is_transient)).count() > 0 {
+            advanced = Instant::now();
+        }
     }
     if !open.is_empty() {
         client.ping().map_err(|error| format!("the cluster does not answer any more: {}", say(error)))?;
