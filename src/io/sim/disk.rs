@@ -494,6 +494,27 @@ impl Disk {
         self.sync_dir(path.parent().unwrap_or(path), self.mark())
     }
 
+    /// Replaces a file or folder by that of another disk.
+    pub(super) fn put_back(&mut self, older: &Disk, path: &Path) -> io::Result<()> {
+        let body = &older.inode(older.find(path)?).body;
+        if self.find(path).is_ok() {
+            self.lose(path)?;
+        }
+        match body {
+            Body::Dir(dir) => {
+                self.make_dir(path)?;
+                dir.cached.keys().try_for_each(|name| self.put_back(older, &path.join(name)))?;
+            }
+            Body::File(file) => {
+                let ino = self.open(path, OpenHow::Create)?;
+                self.used_blocks += file.cached.allocated();
+                *self.file_mut(ino) = FileBody { durable: file.cached.clone(), changes: VecDeque::new(), ..file.clone() };
+                self.close(ino);
+            }
+        }
+        self.sync_dir(path.parent().unwrap_or(path), self.mark())
+    }
+
     pub(super) fn written_blocks(&self, path: &Path) -> Vec<(Mono, u64)> {
         let Ok(Body::File(file)) = self.find(path).map(|ino| &self.inode(ino).body) else { return Vec::new() };
         let blocks = file.written_at.iter().zip(0..file.cached.bytes.div_ceil(BLOCK_BYTES as u64));

@@ -82,6 +82,8 @@ pub(super) enum Doom {
 
 pub(super) struct Machine {
     pub(super) disk: Disk,
+    /// See `World::remember_disk`.
+    older_disk: Option<(Mono, Disk)>,
     pub(super) faults: Faults,
     pub(super) up: bool,
     pub(super) doom: Option<Doom>,
@@ -384,6 +386,7 @@ impl World {
         self.with(|state| {
             state.machines.push(Machine {
                 disk: Disk::new(),
+                older_disk: None,
                 faults,
                 up: true,
                 doom: None,
@@ -651,13 +654,36 @@ impl World {
         self.with(|state| state.machines[machine.0].disk = image.0);
     }
 
+    /// Keeps a copy of the machine's disk for `put_back`, in the place of an earlier one.
+    pub fn remember_disk(&self, machine: MachineId) {
+        let older = (self.now(), self.copy_disk(machine).0);
+        self.with(|state| state.machines[machine.0].older_disk = Some(older));
+    }
+
+    /// When that copy was made.
+    pub fn remembered_at(&self, machine: MachineId) -> Option<Mono> {
+        self.shared.state.borrow().machines[machine.0].older_disk.as_ref().map(|(at, _)| *at)
+    }
+
+    /// Sets one file or folder back to that copy. Nothing runs on the machine.
+    ///
+    /// # Errors
+    /// There is no copy, or it lacks the path.
+    pub fn put_back(&self, machine: MachineId, path: &Path) -> io::Result<()> {
+        self.with(|state| {
+            let Machine { disk, older_disk, .. } = &mut state.machines[machine.0];
+            disk.put_back(&older_disk.as_ref().ok_or(io::ErrorKind::NotFound)?.1, path)
+        })
+    }
+
     /// A new machine with the disk, the faults and the clock of one that has fallen, at an address of its own.
     pub fn move_machine(&self, machine: MachineId) -> MachineId {
         self.with(|state| {
-            let Machine { disk, faults, up, disk_ops, wall_offset_ms, wall_drift_ppm, .. } = &mut state.machines[machine.0];
+            let Machine { disk, older_disk, faults, up, disk_ops, wall_offset_ms, wall_drift_ppm, .. } = &mut state.machines[machine.0];
             let disk = std::mem::replace(disk, Disk::new());
             let moved = Machine {
                 disk,
+                older_disk: older_disk.take(),
                 faults: faults.clone(),
                 up: *up,
                 doom: None,

@@ -3,7 +3,7 @@
 use super::cancel_tests::ask_first_node;
 use super::hardships::Keys;
 use super::losses::create;
-use super::two_copies::WITNESSED;
+use super::two_copies::{Roles, WITNESSED};
 use super::{COMPARED, Run, STUCK, address};
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
@@ -13,6 +13,7 @@ use crate::faults::rot::ACCEPTED;
 use ringkv_base::limits::{BLOCK_BYTES, RF_DEFAULT};
 use ringkv_base::prng::{Prng, seeds};
 use ringkv_client::Answer;
+use ringkv_cluster::coordinator::Planted;
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +23,11 @@ const DATA: &str = "/data0/";
 
 /// Three nodes with tables, logs and hints of both kinds of data.
 fn filled(seed: u64) -> (Run, Keys) {
-    let mut run = Run::without_faults(seed, None, 3, 1);
+    filled_with(seed, None)
+}
+
+fn filled_with(seed: u64, planted: Option<Planted>) -> (Run, Keys) {
+    let mut run = Run::without_faults(seed, planted, 3, 1);
     run.air = Some(Air::draw(&run.world, &mut run.prng, false));
     run.boot_with_groups();
     let node = address(run.nodes[HARMED].machine);
@@ -99,6 +104,40 @@ fn any_file_is_cut_short() {
 #[ignore = "full tier"]
 fn any_file_or_folder_is_gone() {
     assert_survived(Harm::Gone);
+}
+
+/// The part is from before writes that have only one other copy. If the node has healed since, it is also of another folder.
+fn set_back(kind: &str, has_healed: bool, planted: Option<Planted>) -> Result<(), String> {
+    let (mut run, _) = filled_with(1, planted);
+    let roles = Roles { absent: 2, harmed: HARMED, other: 0, is_replaced: false, pause: Duration::from_secs(1) };
+    run.calm();
+    if has_healed {
+        run.start_operator();
+        run.play_set_back(&roles, false)?;
+    }
+    let played = run.play_two_copies(&roles, |run, node| {
+        run.fall(node, false);
+        let world = run.world.clone();
+        let disk = Disk { world: &world, machine: run.nodes[node].machine };
+        let newest = disk.kinds(DATA).get(kind).and_then(|paths| disk.newest(paths).cloned());
+        if let Some(path) = newest.filter(|path| disk.harm(path, Harm::SetBack, &mut Prng::new(1))) {
+            run.note_harm(node, path, Harm::SetBack);
+        }
+    });
+    let failure = played.err().or(run.finish().failures.into_iter().next());
+    failure.map_or(Ok(()), |why| Err(format!("{kind}, healed: {has_healed}: {why}")))
+}
+
+#[test]
+#[ignore = "full tier"]
+fn any_file_or_folder_is_set_back() {
+    let (run, _) = filled(1);
+    let kinds = Disk { world: &run.world, machine: run.nodes[HARMED].machine }.kinds(DATA);
+    run.finish();
+    let cases = kinds.keys().flat_map(|kind| [(kind, false), (kind, true)]);
+    let failures = Vec::from_iter(cases.filter_map(|(kind, has_healed)| set_back(kind, has_healed, None).err()));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(set_back("g-s/", false, Some(Planted::LogEndUnknown)).is_err_and(|why| why.contains("kept key")));
 }
 
 /// `LOG-END` does not have these writes yet, and `STANDING` has. With other cores, the node begins new logs.

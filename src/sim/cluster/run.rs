@@ -56,6 +56,7 @@ const RARE_FAULTS_WANTED: &[&str] = &[
     Harm::BadSectors.name(),
     Harm::CutShort.name(),
     Harm::Gone.name(),
+    Harm::SetBack.name(),
     two_copies::OTHER_DOWN,
     two_copies::OTHER_REPLACED,
     two_copies::SET_BACK_RUNNING,

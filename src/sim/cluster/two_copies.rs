@@ -65,7 +65,8 @@ impl Run {
             return self.play_set_back(&Roles { pause: if is_running { WITNESSED } else { Duration::ZERO }, ..roles }, is_running);
         }
         // A harm of other files may end the node. With two nodes gone for good, the run would be one of `losses`.
-        let harm = if is_replaced { Run::rot_tables } else { any_of(&mut self.prng, &[Run::rot_anything, Run::rot_ends_of_logs]) };
+        let harms = [Run::rot_anything, Run::rot_ends_of_logs, Run::set_part_back];
+        let harm = if is_replaced { Run::rot_tables } else { any_of(&mut self.prng, &harms) };
         self.play_two_copies(&roles, harm)
     }
 
@@ -98,6 +99,8 @@ impl Run {
         self.world.run_for(pause);
         let running = Vec::from_iter((0..self.nodes.len()).filter(|node| self.nodes[*node].life.is_some()));
         running.iter().for_each(|node| self.fall(*node, true));
+        // Later harms may bring back parts from before the healing.
+        self.world.remember_disk(machine);
         self.world.set_disk(machine, copy);
         self.nodes[harmed].is_set_back = true;
         self.happened(if is_running { SET_BACK_RUNNING } else { SET_BACK_STOPPED });
@@ -118,7 +121,10 @@ impl Run {
     pub(super) fn play_two_copies(&mut self, roles: &Roles, harm: impl FnOnce(&mut Run, usize)) -> Result<(), String> {
         let (&Roles { absent, harmed, other, is_replaced, pause }, first) = (roles, address(self.nodes[roles.other].machine));
         let keys = &mut self.make_keys(other)?;
-        let before = keys.known.clone();
+        let (before, machine) = (keys.known.clone(), self.nodes[harmed].machine);
+        if self.world.remembered_at(machine).is_none() {
+            self.world.remember_disk(machine);
+        }
         self.fall(absent, false);
         // The coordinator keeps the hints, so they are away with it.
         (0..3).try_for_each(|_| self.write_at(first, keys, &[]))?;

@@ -139,6 +139,7 @@ impl Run {
         match self.folders.copy.take() {
             Some(copy) if copy.node == node && now.since(copy.made) > COPY_AGE_MIN && self.may_lose(&self.operator.known()) => {
                 self.folders.sets_back = false;
+                self.world.remember_disk(machine);
                 self.world.set_disk(machine, copy.disk);
                 (self.nodes[node].is_set_back, self.folders.own_quorum) = (true, copy.is_own_quorum.then_some(node));
                 self.note(format!("the folder of node {} is set back by {:?}", node + 1, now.since(copy.made)));

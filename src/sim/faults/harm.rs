@@ -1,5 +1,5 @@
-//! What a disk can do to one file or folder: wrong bytes, sectors that cannot be read, a lost end, or nothing left at all. `rot` decides
-//! when that happens, and judges what the node makes of it.
+//! What a disk can do to one file or folder: wrong bytes, sectors that cannot be read, a lost end, an older state, or nothing left at all.
+//! `rot` decides when that happens, and judges what the node makes of it.
 
 use super::fates::any_of;
 use ringkv_base::limits::BLOCK_BYTES;
@@ -21,10 +21,12 @@ pub(crate) enum Harm {
     BadSectors,
     CutShort,
     Gone,
+    /// To the copy of `World::remember_disk`, while the node is down.
+    SetBack,
 }
 
 impl Harm {
-    pub(crate) const ALL: [Harm; 4] = [Harm::WrongBytes, Harm::BadSectors, Harm::CutShort, Harm::Gone];
+    pub(crate) const ALL: [Harm; 5] = [Harm::WrongBytes, Harm::BadSectors, Harm::CutShort, Harm::Gone, Harm::SetBack];
 
     /// What runs count.
     pub(crate) const fn name(self) -> &'static str {
@@ -33,6 +35,7 @@ impl Harm {
             Harm::BadSectors => "file with bad sectors",
             Harm::CutShort => "file cut short",
             Harm::Gone => "file or folder gone",
+            Harm::SetBack => "file or folder set back",
         }
     }
 }
@@ -88,7 +91,8 @@ impl Disk<'_> {
     /// Returns false if this harm cannot come to this path.
     pub(crate) fn harm(&self, path: &str, harm: Harm, prng: &mut Prng) -> bool {
         let (world, machine, tree) = (self.world, self.machine, self.world.tree(self.machine));
-        let Some(&bytes) = tree.get(path).filter(|bytes| **bytes > 0 || harm == Harm::Gone) else { return false };
+        let Some(&bytes) = tree.get(path).filter(|bytes| **bytes > 0 || matches!(harm, Harm::Gone | Harm::SetBack)) else { return false };
+        let mut inside = tree.keys().filter(|file| *file == path || path.ends_with('/') && file.starts_with(path));
         match harm {
             Harm::WrongBytes => {
                 // Where nothing was written there is nothing to flip.
@@ -105,8 +109,13 @@ impl Disk<'_> {
             }
             Harm::Gone => {
                 let newest = |file: &str| self.blocks(file).last().map_or(Mono(0), |(written, _)| *written);
-                let mut inside = tree.keys().filter(|file| *file == path || path.ends_with('/') && file.starts_with(path));
                 !inside.any(|file| self.is_in_window(file, harm, newest(file))) && world.lose(machine, Path::new(path)).is_ok()
+            }
+            Harm::SetBack => {
+                let Some(copied) = world.remembered_at(machine).filter(|_| world.cores(machine) == 0) else { return false };
+                let first_lost = |file: &str| self.blocks(file).into_iter().map(|(written, _)| written).find(|written| *written >= copied);
+                !inside.any(|file| first_lost(file).is_some_and(|written| self.is_in_window(file, Harm::Gone, written)))
+                    && world.put_back(machine, Path::new(path)).is_ok()
             }
         }
     }

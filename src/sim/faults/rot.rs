@@ -38,13 +38,15 @@ pub(crate) struct Harms {
     /// Only other nodes can tell whether `STANDING` has lost something.
     awaits_witnesses: bool,
     looks_left: u32,
+    /// A node sees only that two parts do not fit, and may name either.
+    has_older_part: bool,
 }
 
 impl Harms {
     /// Whether a message names a folder in which something was harmed, and the remedy.
     pub(crate) fn are_told_by(&self, message: &str) -> bool {
         let is_named = |path: &String| Path::new(path).parent().is_some_and(|folder| message.contains(&*folder.to_string_lossy()));
-        message.contains("ringkv cluster replace") && self.paths.iter().any(is_named)
+        message.contains("ringkv cluster replace") && (self.has_older_part || self.paths.iter().any(is_named))
     }
 
     pub(crate) fn have_hit_standing(&self) -> bool {
@@ -101,6 +103,9 @@ impl Run {
         let has_copies = self.setup.faults.moves || self.databases.is_some();
         let is_wanted = has_copies && self.setup.faults.errors && self.air.is_some() && Prng::new(self.setup.seed ^ 0x0BAD_D15C).one_in(2);
         let mut prng = self.prng_of_harm(self.nodes.len());
+        if is_wanted && prng.one_in(TURNS_A_HARM) {
+            self.world.remember_disk(prng.pick(&self.nodes).expect("a cluster has nodes").machine);
+        }
         if is_wanted && prng.one_in(TURNS_A_HARM) && self.estranged.is_none() && self.operator.all_know_founding() {
             let known = self.operator.known();
             if self.operator.is_idle() && self.may_lose(&known) {
@@ -123,12 +128,24 @@ impl Run {
             self.happened(WHILE_DOWN);
         }
         let is_meant = any_of::<fn(&str) -> bool>(prng, &[is_table, is_log, |_| true, |_| true]);
+        self.harm_one_path(node, is_meant, &Harm::ALL, prng);
+    }
+
+    /// The node falls, and one file or folder is set back.
+    pub(crate) fn set_part_back(&mut self, node: usize) {
+        let prng = &mut self.prng_of_harm(node);
+        self.nodes[node].rotten_until = Some(self.world.now());
+        self.fall(node, prng.one_in(2));
+        self.harm_one_path(node, |_| true, &[Harm::SetBack], prng);
+    }
+
+    fn harm_one_path(&mut self, node: usize, is_meant: fn(&str) -> bool, harms: &[Harm], prng: &mut Prng) {
         let world = self.world.clone();
         let disk = Disk { world: &world, machine: self.nodes[node].machine };
         let kinds = Vec::from_iter(disk.kinds(&format!("{}/", self.nodes[node].data())).into_iter().filter(|(kind, _)| is_meant(kind)));
         for _ in 0..DRAWS_MAX {
             let Some((_, paths)) = prng.pick(&kinds) else { return };
-            let (path, harm) = (disk.pick(paths, prng), any_of(prng, &Harm::ALL));
+            let (path, harm) = (disk.pick(paths, prng), any_of(prng, harms));
             if disk.harm(path, harm, prng) {
                 return self.note_harm(node, path.clone(), harm);
             }
@@ -171,6 +188,7 @@ impl Run {
             // An operation on the missing name may fail, and stop a core as any error of the disk does. The next start must judge it.
             it.had_errors |= harm == Harm::Gone && !is_table(&path);
         }
+        it.harms.has_older_part |= harm == Harm::SetBack;
         it.harms.awaits_witnesses |= path.ends_with(STANDING);
         it.harms.paths.push(path);
     }
