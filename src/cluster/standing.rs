@@ -207,10 +207,15 @@ impl Record {
         !self.others.is_empty()
     }
 
-    /// Whether a core has had more than what was found of its log in this layout. A start must ask before it moves the data to other
-    /// cores or finds the folder empty, because `Standing::begin` then forgets the logs.
-    pub fn has_had_more(&self, restores: u16, generation: u64, core: u16, found: Found) -> bool {
-        let is_short = self.generation == generation && self.lacks_records(Log::Core(core), found);
+    /// The logs whose lengths are known.
+    pub fn logs(&self) -> impl Iterator<Item = Log> + '_ {
+        self.logs.keys().map(|key| key.checked_sub(CORE_KEYS).map_or(Log::Replica(*key as GroupId), |core| Log::Core(core as u16)))
+    }
+
+    /// Whether a log has had more than what was found of it in this layout. A start must ask before it moves the data to other cores or
+    /// finds the folder empty, because `Standing::begin` then forgets the logs.
+    pub fn has_had_more(&self, restores: u16, generation: u64, log: Log, found: Found) -> bool {
+        let is_short = (self.generation == generation || matches!(log, Log::Replica(_))) && self.lacks_records(log, found);
         self.restores == u64::from(restores) && (self.generation > generation || is_short)
     }
 

@@ -4,7 +4,8 @@
 //! ```text
 //! START = "RKSTART1" | node | times begun | N of the data | last log record that is not needed | term | vote
 //!         | term, index of an entry that the tables have | term, index of the last entry of a copy that was dropped
-//!         | members | checksum u64 | a record that the tables have u64, and a checksum u64 of all before it; or zeros
+//!         | members | checksum u64
+//!         | a record that the tables have u64 | position u64 and name u64 of a life | checksum u64 of all before it; or zeros
 //! ```
 //!
 //! Numbers are varints, and `ringkv_cluster::raft::codec` encodes the vote and the members. The magic is `RKSTART2` while the replica
@@ -18,20 +19,20 @@
 //! When a replica starts, the tables have what was decided up to some record. The entries behind it are taken from the log: those that are
 //! decided at once, and the others when the group says that they are.
 
+use super::Host;
 use super::replica::Replica;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::{BLOCK_BYTES, VNODES_DEFAULT, is_of_database};
 use ringkv_base::record::core_of;
-use ringkv_cluster::raft::codec::{Payload, put_id, put_members, put_some, read_batch, read_id, read_members, read_record, read_some};
+use ringkv_cluster::raft::codec::{Payload, put_id, put_members, put_some, read_id, read_members, read_record, read_some};
 use ringkv_cluster::raft::members::Members;
-use ringkv_cluster::raft::message::{Change, Data, EntryId, NodeId};
+use ringkv_cluster::raft::message::{Change, EntryId, NodeId};
 use ringkv_cluster::raft::{Group, recover};
+use ringkv_cluster::standing::Moment;
 use ringkv_engine::Frozen;
 use ringkv_engine::folder::recover::{NodeConfig, NodeStore, exists, remove_all};
 use ringkv_engine::format::Identity;
-use ringkv_engine::offline::at_rest::AtRest;
-use ringkv_engine::offline::verify_folder::{Damage, FolderReport, verify_folder};
 use ringkv_engine::wal::end::LOG_END;
 use ringkv_engine::wal::replay::WalReader;
 use ringkv_engine::wal::segments::segment_number;
@@ -40,8 +41,7 @@ use ringkv_io::Boxed;
 use ringkv_io::Io;
 use ringkv_io::driver::op::OpenHow;
 use ringkv_keyspace::leading::Snapshots;
-use ringkv_keyspace::readers::verify::verify_collections;
-use ringkv_peers::bridge::{ADOPTED_FOLDER, ENDED_SUFFIX, folder_of, group_in};
+use ringkv_peers::bridge::{ADOPTED_FOLDER, ENDED_SUFFIX, folder_of};
 use ringkv_runtime::node::SNAPSHOTS_FOLDER;
 use std::collections::VecDeque;
 use std::path::Path;
@@ -79,6 +79,8 @@ pub(crate) struct Start {
     pub is_marked: bool,
     /// The tables have the engine's records up to here. Tables that end earlier were set back. It is 0 until they are first flushed.
     pub flushed: Seq,
+    /// The life of the node that wrote the file. A file from before a healing names one that `STANDING` lacks.
+    pub life: Option<Moment>,
 }
 
 impl Start {
@@ -102,8 +104,9 @@ impl Start {
         put_members(&mut out, &self.members);
         let sum = hash64(&out);
         out.extend_from_slice(&sum.to_le_bytes());
-        if self.flushed > 0 {
+        if self.flushed > 0 || self.life.is_some() {
             out.extend_from_slice(&self.flushed.to_le_bytes());
+            out.extend_from_slice(&self.life.unwrap_or_default().encode());
             out.extend_from_slice(&hash64(&out).to_le_bytes());
         }
         out
@@ -128,11 +131,11 @@ impl Start {
         if reader.u64()? != hash64(&bytes[..covered]) {
             return Err(Malformed("checksum"));
         }
-        let (flushed, sum) = (reader.u64()?, reader.u64()?);
-        if (flushed, sum) != (0, 0) && sum != hash64(&bytes[..covered + 16]) {
+        let (flushed, life, sum) = (reader.u64()?, Some(Moment::read(reader)?).filter(|life| *life != Moment::default()), reader.u64()?);
+        if (flushed, life, sum) != (0, None, 0) && sum != hash64(&bytes[..covered + 32]) {
             return Err(Malformed("checksum"));
         }
-        Ok(Start { node, lives, data, released, ballot, applied, dropped, members, is_marked, flushed })
+        Ok(Start { node, lives, data, released, ballot, applied, dropped, members, is_marked, flushed, life })
     }
 
     /// Replaces `START` in `root`. It is durable when this returns.
@@ -149,7 +152,7 @@ impl Start {
     }
 
     /// Returns `None` if no replica has started in `root` yet.
-    async fn read(io: &Io, root: &Path) -> Result<Option<Start>, EngineError> {
+    pub(crate) async fn read(io: &Io, root: &Path) -> Result<Option<Start>, EngineError> {
         let path = root.join(START);
         let damaged = |what| EngineError::corrupt(&path.display().to_string(), 0, what);
         if !exists(io, &path).await? {
@@ -166,7 +169,7 @@ impl Start {
 ///
 /// # Errors
 /// Damage; of the disk.
-pub(crate) async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, EngineError> {
+pub(crate) async fn open(io: &Io, root: &Path, me: NodeId, host: &dyn Host) -> Result<Start, EngineError> {
     io.make_durable_dir(root).await?;
     let mut start = match Start::read(io, root).await? {
         Some(start) if start.node != me => {
@@ -175,6 +178,7 @@ pub(crate) async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, Engi
         Some(start) => start,
         None => Start { node: me, data: 1, ..Start::default() },
     };
+    start.life = host.check_start(&root.join(START), start.life)?;
     // The last process may have renamed `START` without a sync. It must be durable before the data of the previous `START` is removed.
     io.sync_dir(root).await?;
     for entry in io.list(root).await? {
@@ -259,7 +263,7 @@ pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Reco
 pub(crate) async fn snapshot(replica: &Replica, frozen: Option<&Frozen>, to: &Path) -> Result<(), EngineError> {
     let io = &replica.io;
     let root = to.join(folder_of(replica.setup.nodes.group()));
-    let start = Start { released: 0, members: Members::default(), is_marked: false, flushed: 0, ..replica.start() };
+    let start = Start { released: 0, members: Members::default(), is_marked: false, flushed: 0, life: None, ..replica.start() };
     // An earlier life may have ended in the middle of this snapshot.
     if exists(io, &root).await? {
         remove_all(io, &root).await?;
@@ -276,59 +280,6 @@ impl Snapshots for Replica {
     }
 }
 
-/// Verifies the databases in a node's data folder, and adds the findings to `report`.
-///
-/// # Errors
-/// Of the disk.
-pub async fn verify(io: &Io, data: &Path, report: &mut FolderReport) -> Result<(), EngineError> {
-    for entry in io.list(data).await?.iter().filter(|entry| group_in(&entry.name).is_some()) {
-        verify_replica(io, data, &entry.name, report).await?;
-    }
-    if report.has_sound_files() {
-        verify_collections(io, data, &|_| Ok(()), report).await?;
-    }
-    Ok(())
-}
-
-async fn verify_replica(io: &Io, data: &Path, folder: &str, report: &mut FolderReport) -> Result<(), EngineError> {
-    let root = data.join(folder);
-    let read = async {
-        let Some(start) = Start::read(io, &root).await? else { return Ok(()) };
-        let name = format!("{folder}/{}", start.data_name());
-        if exists(io, &data.join(&name)).await? {
-            let FolderReport { lines, damage, unread, .. } = verify_folder(io, &data.join(&name)).await?;
-            report.lines.extend(lines.iter().map(|line| format!("{name}: {line}")));
-            report.unread.extend(unread.iter().map(|line| format!("{name}/{line}")));
-            report.damage.extend(damage.into_iter().map(|damage| Damage { file: format!("{name}/{}", damage.file), ..damage }));
-        }
-        let group = if exists(io, &root.join(LOG)).await? { Some(read_log(io, &root, &start).await?.group) } else { None };
-        if let Some(last) = group.as_ref().map(Group::last) {
-            report.lines.push(format!("{folder}/{LOG}: up to entry {} of term {}", last.index, last.term));
-        }
-        if report.has_sound_files() {
-            let journal = |shard: &mut AtRest| group.iter().flat_map(Group::unapplied).try_for_each(|entry| take_entry(shard, entry));
-            verify_collections(io, &data.join(&name), &journal, report).await?;
-        }
-        Ok(())
-    };
-    match read.await {
-        Err(EngineError::Corrupt { file, offset, what }) => report.damage.push(Damage { file, offset, what }),
-        other => other?,
-    }
-    Ok(())
-}
-
-fn take_entry(shard: &mut AtRest, entry: &Data<Payload>) -> Result<(), EngineError> {
-    let Data::Batch(payload) = entry else { return Ok(()) };
-    let mut taken = Ok(());
-    let read = read_batch(payload, |seq, record| {
-        if taken.is_ok() {
-            taken = shard.take(seq, record);
-        }
-    });
-    read.map_err(|what| EngineError::corrupt("an entry of the databases' log", 0, what)).and(taken)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -337,7 +288,7 @@ mod tests {
     fn a_start_comes_back_and_damage_is_seen() {
         let (applied, dropped, members) = (EntryId { term: 2, index: 9 }, EntryId { term: 1, index: 5 }, Members::new(7, &[1, 2]));
         let start = Start { node: 1, lives: 3, data: 6, released: 8, ballot: (4, Some(2)), applied, dropped, members, ..Start::default() };
-        let marked = Start { is_marked: true, flushed: 77, ..start.clone() };
+        let marked = Start { is_marked: true, flushed: 77, life: Some(Moment { position: 1, name: 2 }), ..start.clone() };
         assert!(start.encode().starts_with(b"RKSTART1") && marked.encode().starts_with(b"RKSTART2"));
         assert_eq!(Start::decode(&marked.encode()), Ok(marked));
         let mut bytes = start.encode();
@@ -345,7 +296,7 @@ mod tests {
         assert_eq!(bytes[MAGIC.len()..len - 8], [1, 3, 6, 8, 4, 1, 2, 2, 9, 1, 5, 7, 2, 1, 2, 0, 0], "as later versions read it");
         bytes.resize(BLOCK_BYTES, 0);
         assert_eq!(Start::decode(&bytes), Ok(start));
-        for at in 0..len + 16 {
+        for at in 0..len + 32 {
             let mut changed = bytes.clone();
             changed[at] ^= 1;
             assert!(Start::decode(&changed).is_err(), "byte {at}");

@@ -18,7 +18,8 @@
 //! | `lost_base` | mends a replica whose tables lack a value that its log builds on |
 //! | `warm_up` | fills the next leader's caches before a planned hand-over |
 //! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
-//! | `folder` | the files of a replica, its snapshots, and their verification |
+//! | `folder` | the files of a replica, and its snapshots |
+//! | `verify` | checks a node's folder at rest |
 //! | `figures` | metrics, and the leader's summary for other nodes |
 //!
 //! # Rules
@@ -64,17 +65,19 @@ mod resources;
 mod send_queue;
 mod stutter;
 mod supervisor;
+mod verify;
 mod warm_up;
 
-pub use folder::verify;
 pub use life::{Ended, live};
 pub use memory::Budget;
 pub use resources::Resources;
 pub use ringkv_peers::bridge::DATABASES_FOLDER;
 pub use stutter::Steadiness;
 pub use supervisor::{ReplicaSize, Replicas, run_core};
+pub use verify::verify;
 
 use ringkv_base::metrics::Report;
+use ringkv_cluster::standing::Moment;
 use ringkv_engine::EngineError;
 use ringkv_io::{Boxed, Io};
 use ringkv_keyspace::readers::follower::Follower;
@@ -137,6 +140,14 @@ pub trait Host {
 
     /// The replica's log is durable up to this record.
     fn note_log(&self, _durable: u64) {}
+
+    /// Returns the life that `START` is to name in the place of this one.
+    ///
+    /// # Errors
+    /// Damage: the file is of another copy of the node.
+    fn check_start(&self, _path: &Path, _life: Option<Moment>) -> Result<Option<Moment>, EngineError> {
+        Ok(None)
+    }
 
     /// # Errors
     /// Damage: the log in this folder has had more than its `last` record, or is of another copy of the node.

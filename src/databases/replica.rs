@@ -135,7 +135,7 @@ impl Replica {
         if !Planted::OwnClock.is_in(planted) {
             io.bound_wall(0, 0);
         }
-        let begun = folder::open(io, root, me).await?;
+        let begun = folder::open(io, root, me, &*setup.host).await?;
         let store = NodeStore::open(io, &root.join(begun.data_name()), LAYOUT).await?;
         store.commit(io).await?;
         store.allow_changes(io).await?;

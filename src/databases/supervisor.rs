@@ -6,7 +6,7 @@ use super::stutter::{self, Pauses, Steadiness};
 use super::{Ended, Host, Setup, folder, live};
 use ringkv_base::metrics::Report;
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_cluster::standing::Log;
+use ringkv_cluster::standing::{Found, Log, Moment};
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::executor::signal::race;
 use ringkv_io::{Boxed, Class, Io};
@@ -14,6 +14,7 @@ use ringkv_keyspace::readers::follower::Follower;
 use ringkv_peers::Peers;
 use ringkv_peers::bridge::{endpoint_of, folder_of, name_of};
 use ringkv_peers::inbox::ReplicaInbox;
+use ringkv_quorum::metadata::logs;
 use ringkv_runtime::flow::account::Account;
 use ringkv_runtime::mailbox::MailboxEnds;
 use ringkv_runtime::plan::{Plan, StartFailure};
@@ -231,7 +232,12 @@ impl Host for NodeHost {
     }
 
     fn note_log(&self, durable: u64) {
-        self.core.shard.note_log(Log::Replica(self.group), durable);
+        self.core.shard.cluster.iter().for_each(|cluster| logs::note_log(cluster, Log::Replica(self.group), durable));
+    }
+
+    fn check_start(&self, path: &Path, life: Option<Moment>) -> Result<Option<Moment>, EngineError> {
+        let Some(cluster) = &self.core.shard.cluster else { return Ok(None) };
+        logs::check_part(cluster, Log::Replica(self.group), path, Found { last: u64::MAX, life })
     }
 
     fn check_log<'a>(&'a self, dir: &'a Path, last: u64) -> Boxed<'a, Result<(), EngineError>> {

@@ -31,7 +31,7 @@ pub fn begin(cluster: &Rc<Cluster>) {
     drop(io.spawn(Class::Background, async move { ours.handoff.keep_tidy(&ours).await }));
     let ours = cluster.clone();
     drop(io.spawn(Class::Foreground, async move { ours.clock.keep_ceiling().await }));
-    drop(io.spawn(Class::Foreground, crate::metadata::standing::keep_noting_log(cluster.clone())));
+    drop(io.spawn(Class::Foreground, crate::metadata::logs::keep_noting_log(cluster.clone())));
     if cluster.engine.doubts_wall_clock() {
         let ours = cluster.clone();
         drop(io.spawn(Class::Foreground, async move { ours.clock.keep_trusted_time().await }));

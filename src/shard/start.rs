@@ -173,7 +173,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         }
         agree_on_clocks(&shard, clock);
         if let Some(cluster) = &shard.cluster {
-            standing::check_layout(cluster, &plan.data, &layout, last).await?;
+            ringkv_quorum::metadata::logs::check_layout(cluster, &plan.data, &layout, last).await?;
         }
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
         let keeper = match &shard.cluster {

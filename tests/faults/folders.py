@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 from tests.harness.nodes import Node, await_whole, cluster
-from tests.harness.processes import new_path, options, run_test, wait_for
+from tests.harness.processes import attempt, new_path, options, run_test, wait_for
 
 SHORTER = "its log was longer when the node last ran"
 
@@ -32,6 +32,16 @@ def put_back(node: Node, part: str, source: Path) -> None:
     shutil.copytree(source / part, node.data / part)
 
 
+def check_refused(node: Node, reason: str) -> None:
+    """`verify` finds damage, and every start names the reason."""
+    verified = attempt(node.program[-1], "verify", node.data)
+    assert verified.returncode == 5, verified
+    for _start in range(2):
+        node.spawn()
+        node.await_line(reason)
+        node.kill()
+
+
 def check_parts_from_before_a_healing(nodes: list[Node], older: Path) -> None:
     """Their logs are longer than those that the healing has begun."""
     node = nodes[0].restart()
@@ -50,11 +60,12 @@ def check_parts_from_before_a_healing(nodes: list[Node], older: Path) -> None:
     node.ready()
     wait_for("the node has its data", lambda: "nothing moves" in node.tool("cluster", "status"))
     await_whole(nodes)
-    write_and_stop(node)
+    healed = write_and_stop(node)
     put_back(node, "databases", longer)
-    node.spawn()
-    node.await_line(SHORTER)
-    node.kill()
+    check_refused(node, SHORTER)
+    put_back(node, "databases", longer)
+    put_back(node, "databases/log", healed)
+    check_refused(node, SHORTER)
 
 
 def check(_: argparse.Namespace) -> None:
@@ -66,10 +77,7 @@ def check(_: argparse.Namespace) -> None:
         shutil.rmtree(node.data / part)
         if source:
             shutil.copytree(source / part, node.data / part)
-        for _start in range(2):
-            node.spawn()
-            node.await_line(f"{SHORTER}|its log is gone")
-            node.kill()
+        check_refused(node, f"{SHORTER}|its log is gone")
         # The last life stays, because the other nodes may have met it.
         shutil.rmtree(node.data / part.split("/")[0])
         shutil.copytree(newest / part.split("/")[0], node.data / part.split("/")[0])

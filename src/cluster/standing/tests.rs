@@ -231,7 +231,7 @@ fn the_logs_of_earlier_cores_are_checked_and_an_earlier_layout_is_refused() {
     let mut node = Node::new(1, 10);
     node.standing.note_log(Log::Core(1), 7);
     let record = node.standing.next_record(&[]);
-    let has_had_more = |restores, generation, last| record.has_had_more(restores, generation, 1, ending_at(last));
+    let has_had_more = |restores, generation, last| record.has_had_more(restores, generation, Log::Core(1), ending_at(last));
     assert!(has_had_more(0, 1, 6) && !has_had_more(0, 1, 7));
     assert!(has_had_more(0, 0, 7), "the layout was set back");
     assert!(!has_had_more(0, 2, 0), "a crash came between the move and the next record");

@@ -274,6 +274,11 @@ impl NodeStore {
         self.layout.identity
     }
 
+    /// See `Lineage::restores`.
+    pub fn restores(&self) -> u16 {
+        self.layout.lineage.restores
+    }
+
     /// For a lone node: see `Lineage::site`.
     pub fn copies(&self) -> u16 {
         self.layout.lineage.site

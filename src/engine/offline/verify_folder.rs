@@ -51,6 +51,8 @@ pub struct FolderReport {
     pub unread: Vec<String>,
     /// Keys whose values contradict themselves, although their files are sound.
     pub keys: Vec<String>,
+    /// The last record of each shard's log, by the name of its folder.
+    pub last_records: BTreeMap<String, u64>,
 }
 
 impl FolderReport {
@@ -195,6 +197,7 @@ impl Look<'_> {
                 self.all_manifests = false;
             } else {
                 self.say(format!("{name}: no manifest yet: this shard never took a write"));
+                self.report.last_records.insert(name, 0);
             }
             return;
         }
@@ -301,6 +304,7 @@ impl Look<'_> {
             ));
         }
         let (records, bytes) = (reader.records, reader.bytes);
+        self.report.last_records.insert(name.to_owned(), reader.plan.last);
         self.say(format!(
             "{name}: log of {group} groups, {records} records, {bytes} bytes that are not in tables; last record {}",
             reader.plan.last

@@ -100,6 +100,11 @@ impl WalReader {
         Ok(WalReader { io, segments, plan, end, ceiling: 0, records: 0, bytes: 0, released, next, payload, buf, buf_of })
     }
 
+    /// The log's last record.
+    pub fn last(&self) -> u64 {
+        self.plan.last
+    }
+
     /// Of so many parts of the groups, of about equal length, only one is read.
     pub(crate) fn keep_part(&mut self, part: u32, parts: u32) {
         let (part, parts) = (u64::from(part), u64::from(parts));

@@ -6,6 +6,7 @@ pub mod bridge;
 pub mod care;
 pub mod decisions;
 pub mod folder;
+pub mod logs;
 pub mod namespace_changes;
 pub(crate) mod proposer;
 pub(crate) mod reach;

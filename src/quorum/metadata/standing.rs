@@ -2,29 +2,29 @@
 //! was set back.
 
 use super::folder::store_renewal;
+use super::logs::note_log;
 use super::reach::Reach;
 use super::visit::{VISIT_MAX, ask_renewal};
 use crate::cluster::Cluster;
-use ringkv_base::codec::{Malformed, Reader};
+use crate::serving::replicate::end_question;
+use crate::serving::requests::NOBODY;
 use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
 use ringkv_base::time::Mono;
 use ringkv_cluster::liveness::registry::Members;
-use ringkv_cluster::standing::{
-    Found, Log, Moment, NOTE_EVERY, News, RECORD_BYTES_MAX, Record, Served, SetBack, Standing, Start, decode_lives, encode_lives,
-};
+use ringkv_cluster::standing::{Log, News, RECORD_BYTES_MAX, Record, Served, SetBack, Standing, Start, decode_lives, encode_lives};
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
-use ringkv_engine::folder::recover::{NodeStore, remove_all, shard_name};
-use ringkv_engine::in_place::{HEAD_BYTES, InPlace, LIFE, STANDING};
+use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
 use ringkv_io::disk::trouble::is_of_the_medium;
 use ringkv_io::executor::signal::{all, race};
 use ringkv_io::{Boxed, Class, Io, SocketAddr};
 use ringkv_peers::dial::ask_witness;
+use ringkv_peers::links::At;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::plan::StartFailure;
 use ringkv_runtime::ticket::Ticket;
-use ringkv_wire::peer::Message;
+use ringkv_wire::peer::{Message, encode};
 use ringkv_wire::peer_moves::{MoveMessage, Renewal};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -32,11 +32,13 @@ use std::time::Duration;
 
 const SLOT_BYTES: usize = (HEAD_BYTES + RECORD_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
 /// The position rises at least this often. A copy of a running node is noticed only if a later position was told.
-const POSITION_EVERY: Duration = Duration::from_millis(500);
+pub(super) const POSITION_EVERY: Duration = Duration::from_millis(500);
 /// While logs grow, it rises this often.
 const NEWS_EVERY: Duration = Duration::from_millis(20);
 /// So many nodes are told each time, in turn.
 const TOLD_AT_ONCE: usize = 2;
+/// Between these times, a new position waits so long for another message on its link. On a busy link it then costs no send.
+const SEND_WITHIN: Duration = Duration::from_millis(2);
 /// A new link waits at most this long before its record is written.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
@@ -46,8 +48,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const RENEWAL_MAX: Duration = Duration::from_secs(2);
 /// After so many failed writes of the record, the node acknowledges nothing more. Its witnesses could not tell later copies apart.
 const FAILURES_MAX: u32 = 3;
-const LOG_WAS_LONGER: Malformed =
-    Malformed("its log was longer when the node last ran, or another one, so a part of the data folder is gone or older than the rest");
 
 /// Call `open` before anything else is stored, and then `check` and `start`, before any link is wanted.
 pub struct Keeper {
@@ -242,87 +242,10 @@ pub async fn read(io: &Io, data: &Path) -> Result<(InPlace, Option<Record>), Eng
     Ok((file, stored.map(|bytes| Record::decode(&bytes)).transpose().map_err(|what| EngineError::corrupt(STANDING, 0, what))?))
 }
 
-/// Call it on core 0 when all engines are open, and before the layout is committed. The engine of core 0 has the record `last`.
-///
-/// # Errors
-/// Damage: the cores have had more than the logs that this start has found.
-pub fn check_layout<'a>(cluster: &'a Cluster, data: &'a Path, layout: &NodeStore, last: u64) -> Boxed<'a, Result<(), EngineError>> {
-    let (generation, logs) = layout.previous_logs().unwrap_or_else(|| (layout.generation(), [(0, last)].into()));
-    Box::pin(async move {
-        let (_, Some(record)) = read(&cluster.io, data).await? else { return Ok(()) };
-        for (core, last) in logs {
-            let dir = data.join(shard_name(generation, core));
-            let (_, life) = read_life(&cluster.io, &dir).await?;
-            if record.has_had_more(cluster.key.restores(), generation, core, Found { last, life }) {
-                return refuse_log(cluster, &dir);
-            }
-        }
-        Ok(())
-    })
-}
-
-/// Call it after `Keeper::open`, and before the log in `dir` is used. The log names this life from then on.
-///
-/// # Errors
-/// Damage: the log has had more than its `last` record, or is of another copy of the folder. Of the disk, unless it is only full.
-pub fn check_log<'a>(cluster: &'a Cluster, log: Log, dir: &'a Path, last: u64) -> Boxed<'a, Result<(), EngineError>> {
-    Box::pin(async move {
-        let (mut file, life) = read_life(&cluster.io, dir).await?;
-        if cluster.standing.lock().lacks_records(log, Found { last, life }) {
-            return refuse_log(cluster, dir);
-        }
-        let own = cluster.standing.lock().life();
-        let written = match own {
-            Some(own) if life == Some(own) => return Ok(()),
-            Some(own) => file.write(&own.encode()).await.map_err(EngineError::from),
-            None => Err(EngineError::DiskFull),
-        };
-        match written {
-            // The old name may be from before a restore. A log without one is judged by its length alone.
-            Err(error) if error.is_disk_full() => remove_all(&cluster.io, &dir.join(LIFE)).await,
-            written => written,
-        }
-    })
-}
-
-async fn read_life(io: &Io, dir: &Path) -> Result<(InPlace, Option<Moment>), EngineError> {
-    let (file, stored) = InPlace::open(io, dir.join(LIFE), BLOCK_BYTES).await?;
-    let life = stored.map(|bytes| Moment::read(&mut Reader::new(&bytes))).transpose();
-    Ok((file, life.map_err(|what| EngineError::corrupt(&dir.join(LIFE).display().to_string(), 0, what))?))
-}
-
-fn refuse_log(cluster: &Cluster, dir: &Path) -> Result<(), EngineError> {
-    if ringkv_engine::Planted::LogEndUnknown.is_in(cluster.io.planted()) {
-        return Ok(());
-    }
-    Err(EngineError::corrupt(&dir.display().to_string(), 0, LOG_WAS_LONGER))
-}
-
-/// The next write of the record has this. Before that version, an older release may still remove a log without a word.
-pub fn note_log(cluster: &Cluster, log: Log, durable: u64) {
-    if cluster.node.has_version(STANDING_VERSION) {
-        cluster.standing.lock().note_log(log, durable);
-    }
-}
-
-/// Each core runs it for its own log.
-pub(crate) async fn keep_noting_log(cluster: Rc<Cluster>) {
-    while !cluster.is_ending() {
-        let durable = cluster.engine.durable();
-        note_log(&cluster, Log::Core(cluster.core()), durable);
-        let has_grown = async {
-            // A log that has stopped reports that itself.
-            drop(cluster.engine.wait_durable(durable + 1).await);
-            cluster.io.tick(NOTE_EVERY).await;
-        };
-        race(has_grown, cluster.io.tick(POSITION_EVERY)).await;
-    }
-}
-
 #[derive(Clone, Copy)]
 struct Telling {
     has_grown: bool,
-    /// It has the lives of all members, and not only those of the sender and the receivers.
+    /// It has the lives of all members, and not only those of the sender and the receivers. Only such a message is answered.
     is_of_all: bool,
 }
 
@@ -334,10 +257,19 @@ async fn testify(cluster: Rc<Cluster>, turn: usize, count: usize, Telling { has_
     let lives = cluster.standing.lock().testimony(|node| if is_of_all { topology.index_of(node).is_some() } else { told.contains(&node) });
     let Some(lives) = lives.filter(|_| cluster.node.has_version(STANDING_VERSION)) else { return };
     let (lives, deadline) = (encode_lives(&lives), cluster.io.now().plus(ANSWER_MAX));
-    all(told.iter().map(|node| cluster.errand(*node, 0, Errand::Lives { has_grown, lives: &lives }, deadline)).collect()).await;
+    let errand = || Errand::Lives { has_grown, lives: &lives };
+    if is_of_all {
+        all(told.iter().map(|node| cluster.errand(*node, 0, errand(), deadline)).collect()).await;
+        return;
+    }
+    let links = Vec::from_iter(told.iter().filter_map(|&node| cluster.link(At { node, core: cluster.ring.core_of_vnode(node, 0)? }).ok()));
+    let (head, bytes) = (cluster.head(cluster.io.now(), None), errand().encode());
+    links.iter().for_each(|link| link.write(|out| encode(out, NOBODY, head, &Message::Errand { bytes: &bytes })));
+    cluster.io.sleep(SEND_WITHIN).await;
+    links.iter().for_each(|link| cluster.links.mark_dirty(link));
 }
 
-/// Answers `Errand::Lives`.
+/// Takes `Errand::Lives`, and answers if the sender waits for that.
 pub fn hear(cluster: &Cluster, ticket: &Ticket, lives: &[u8], has_grown: bool) {
     let topology = cluster.topology();
     match decode_lives(lives) {
@@ -346,6 +278,9 @@ pub fn hear(cluster: &Cluster, ticket: &Ticket, lives: &[u8], has_grown: bool) {
     }
     if has_grown {
         cluster.standing.lock().add_news(News::Heard);
+    }
+    if ticket.id == NOBODY {
+        return end_question(cluster, ticket);
     }
     cluster.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Errand { bytes: &[] });
 }

@@ -655,6 +655,6 @@ fn read_for_peer(cluster: &Rc<Cluster>, ticket: Ticket, place: &Place<'_>, token
 }
 
 /// Ends a request that gets no answer.
-fn end_question(cluster: &Cluster, ticket: &Ticket) {
+pub(crate) fn end_question(cluster: &Cluster, ticket: &Ticket) {
     cluster.answer_frame(ticket, Vec::new(), true);
 }

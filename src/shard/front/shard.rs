@@ -11,7 +11,7 @@ use ringkv_engine::EngineError;
 use ringkv_peers::Peers;
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::Merging;
-use ringkv_quorum::metadata::standing;
+use ringkv_quorum::metadata::logs;
 use ringkv_redis::Redis;
 use ringkv_runtime::Common;
 use ringkv_runtime::namespaces::{Namespace, NamespaceTable};
@@ -28,7 +28,7 @@ use std::sync::Arc;
 pub struct Shard {
     pub common: Rc<Common>,
     /// `None` on a single node.
-    pub(crate) cluster: Option<Rc<Cluster>>,
+    pub cluster: Option<Rc<Cluster>>,
     pub redis: Rc<Redis>,
     pub(crate) census: Rc<Census>,
     pub(crate) size_limits: SizeLimits,
@@ -46,16 +46,11 @@ pub(crate) struct CachedRoutes {
 }
 
 impl Shard {
-    /// See `standing::note_log`. A lone node keeps no such record.
-    pub fn note_log(&self, log: Log, durable: u64) {
-        self.cluster.iter().for_each(|cluster| standing::note_log(cluster, log, durable));
-    }
-
     /// # Errors
-    /// As `standing::check_log`.
+    /// As `logs::check_log`. A lone node keeps no record of its logs.
     pub async fn check_log(&self, log: Log, dir: &Path, last: u64) -> Result<(), EngineError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
-        standing::check_log(cluster, log, dir, last).await
+        logs::check_log(cluster, log, dir, last).await
     }
 
     /// How many replicas databases and strict namespaces have, if there are so many nodes.
