@@ -41,6 +41,7 @@ use ringkv_io::Boxed;
 use ringkv_io::Io;
 use ringkv_io::driver::op::OpenHow;
 use ringkv_keyspace::leading::Snapshots;
+pub(crate) use ringkv_peers::bridge::LOG_FOLDER as LOG;
 use ringkv_peers::bridge::{ADOPTED_FOLDER, ENDED_SUFFIX, folder_of};
 use ringkv_runtime::node::SNAPSHOTS_FOLDER;
 use std::collections::VecDeque;
@@ -49,7 +50,6 @@ use std::rc::Rc;
 
 pub(crate) const START: &str = "START";
 const START_NEW: &str = "START.new";
-pub(crate) const LOG: &str = "log";
 const MAGIC: &[u8; 8] = b"RKSTART1";
 /// The magic of a `START` that has the mark of `interval`. An older version must refuse it, because it would vote as if it had lost
 /// nothing.
@@ -91,6 +91,12 @@ impl Start {
     /// The identity that the log's files carry.
     pub(crate) fn identity(&self) -> Identity {
         Identity { cluster: 0, node: self.node }
+    }
+
+    /// Fails if the tables in `root`, which have the engine's records up to `last`, were set back.
+    pub(crate) fn check_tables(&self, root: &Path, last: Seq) -> Result<(), EngineError> {
+        let what = Malformed("its tables had more when the replica last ran, so they are older than its log");
+        if last < self.flushed { Err(EngineError::corrupt(&root.display().to_string(), 0, what)) } else { Ok(()) }
     }
 
     fn encode(&self) -> Vec<u8> {

@@ -23,7 +23,6 @@ use apply::Applied;
 use disk::DiskWatch;
 use early::Early;
 use reads::{ReadFloor, Reads};
-use ringkv_base::codec::Malformed;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::groups::lease::{Generation, LeaseAcks, Leases};
@@ -177,10 +176,7 @@ impl Replica {
         replica.commits.logged.set(replica.commit());
         let weak = Rc::downgrade(&replica);
         let engine = Engine::open_with(io, &replica.store, config.clone(), weak.clone() as Weak<dyn Journal>).await?;
-        if engine.last() < replica.begun.flushed {
-            let what = Malformed("its tables had more when the replica last ran, so they are older than its log");
-            return Err(EngineError::corrupt(&root.display().to_string(), 0, what));
-        }
+        replica.begun.check_tables(root, engine.last())?;
         if Planted::FloorIsClock.is_in(planted) {
             engine.begin_writing();
         }

@@ -11,7 +11,7 @@ use ringkv_engine::offline::at_rest::AtRest;
 use ringkv_engine::offline::verify_folder::{Damage, FolderReport, verify_folder};
 use ringkv_io::Io;
 use ringkv_keyspace::readers::verify::verify_collections;
-use ringkv_peers::bridge::{folder_of, group_in};
+use ringkv_peers::bridge::{folder_of, group_in, log_of};
 use ringkv_quorum::metadata::logs;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,7 +31,7 @@ pub async fn verify(io: &Io, data: &Path, report: &mut FolderReport) -> Result<(
     if report.has_sound_files() {
         verify_collections(io, data, &|_| Ok(()), report).await?;
         let find = |log, generation| match log {
-            Log::Replica(group) => Some((data.join(folder_of(group)).join(LOG), replicas.get(&group).copied().unwrap_or(NOTHING))),
+            Log::Replica(group) => Some((log_of(data, group), replicas.get(&group).copied().unwrap_or(NOTHING))),
             Log::Core(core) => {
                 let name = shard_name(generation, core);
                 report.last_records.get(&name).map(|&last| (data.join(name), Found { last, ..NOTHING }))
@@ -57,10 +57,13 @@ async fn verify_replica(io: &Io, data: &Path, folder: &str, report: &mut FolderR
     let Some(start) = Start::read(io, &root).await? else { return Ok(NOTHING) };
     let name = format!("{folder}/{}", start.data_name());
     if exists(io, &data.join(&name)).await? {
-        let FolderReport { lines, damage, unread, .. } = verify_folder(io, &data.join(&name)).await?;
+        let FolderReport { lines, damage, unread, last_records, .. } = verify_folder(io, &data.join(&name)).await?;
         report.lines.extend(lines.iter().map(|line| format!("{name}: {line}")));
         report.unread.extend(unread.iter().map(|line| format!("{name}/{line}")));
         report.damage.extend(damage.into_iter().map(|damage| Damage { file: format!("{name}/{}", damage.file), ..damage }));
+        if report.has_sound_files() {
+            start.check_tables(&root, last_records.into_values().max().unwrap_or(0))?;
+        }
     }
     let log = if exists(io, &root.join(LOG)).await? { Some(read_log(io, &root, &start).await?) } else { None };
     let group = log.as_ref().map(|log| &log.group);

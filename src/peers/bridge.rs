@@ -7,6 +7,7 @@ use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_cluster::topology::Topology;
 use ringkv_io::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -30,6 +31,14 @@ pub fn group_at(core: u16) -> Option<GroupId> {
 /// The name of a replica's folder in a data folder.
 pub fn folder_of(group: GroupId) -> String {
     if group == FIRST { DATABASES_FOLDER.to_owned() } else { format!("{DATABASES_FOLDER}-{group}") }
+}
+
+/// The folder of a replica's log, below that of the replica.
+pub const LOG_FOLDER: &str = "log";
+
+/// That folder, in a node's data folder.
+pub fn log_of(data: &Path, group: GroupId) -> PathBuf {
+    data.join(folder_of(group)).join(LOG_FOLDER)
 }
 
 /// The group whose replica has this folder.

@@ -11,6 +11,7 @@ use ringkv_engine::folder::recover::{NodeStore, remove_all, shard_name};
 use ringkv_engine::in_place::{InPlace, LIFE};
 use ringkv_io::executor::signal::race;
 use ringkv_io::{Boxed, Io};
+use ringkv_peers::bridge::log_of;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -20,15 +21,21 @@ const LOG_WAS_LONGER: Malformed =
 /// Call it on core 0 when all engines are open, and before the layout is committed. The engine of core 0 has the record `last`.
 ///
 /// # Errors
-/// Damage: the cores have had more than the logs that this start has found.
+/// Damage: the cores have had more than the logs that this start has found. Or a replica's log names a life that `STANDING` lacks. Then
+/// `STANDING` and the cores may be the older part, so it is not enough to stop that replica.
 pub fn check_layout<'a>(cluster: &'a Cluster, data: &'a Path, layout: &NodeStore, last: u64) -> Boxed<'a, Result<(), EngineError>> {
     let (generation, logs) = layout.previous_logs().unwrap_or_else(|| (layout.generation(), [(0, last)].into()));
     Box::pin(async move {
         let (_, Some(record)) = read(&cluster.io, data).await? else { return Ok(()) };
-        for (core, last) in logs {
-            let dir = data.join(shard_name(generation, core));
-            let (_, life) = read_life(&cluster.io, &dir).await?;
-            if record.has_had_more(cluster.key.restores(), generation, Log::Core(core), Found { last, life }) {
+        let of_cores = logs.into_iter().map(|(core, last)| (Log::Core(core), data.join(shard_name(generation, core)), last));
+        let of_replica = |log| if let Log::Replica(group) = log { Some((log, log_of(data, group), u64::MAX)) } else { None };
+        for (log, dir, last) in of_cores.chain(record.logs().filter_map(of_replica)) {
+            let life = match (read_life(&cluster.io, &dir).await, log) {
+                // Such damage stops only that replica, when it opens its log.
+                (Err(error), Log::Replica(_)) if error.is_damage() => continue,
+                (read, _) => read?.1,
+            };
+            if record.has_had_more(cluster.key.restores(), generation, log, Found { last, life }) {
                 return refuse_log(&cluster.io, &dir);
             }
         }

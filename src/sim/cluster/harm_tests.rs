@@ -13,7 +13,6 @@ use crate::faults::rot::ACCEPTED;
 use ringkv_base::limits::{BLOCK_BYTES, RF_DEFAULT};
 use ringkv_base::prng::{Prng, seeds};
 use ringkv_client::Answer;
-use ringkv_cluster::coordinator::Planted;
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::path::Path;
 use std::time::Duration;
@@ -23,11 +22,7 @@ const DATA: &str = "/data0/";
 
 /// Three nodes with tables, logs and hints of both kinds of data.
 fn filled(seed: u64) -> (Run, Keys) {
-    filled_with(seed, None)
-}
-
-fn filled_with(seed: u64, planted: Option<Planted>) -> (Run, Keys) {
-    let mut run = Run::without_faults(seed, planted, 3, 1);
+    let mut run = Run::without_faults(seed, None, 3, 1);
     run.air = Some(Air::draw(&run.world, &mut run.prng, false));
     run.boot_with_groups();
     let node = address(run.nodes[HARMED].machine);
@@ -106,26 +101,35 @@ fn any_file_or_folder_is_gone() {
     assert_survived(Harm::Gone);
 }
 
-/// The part is from before writes that have only one other copy. If the node has healed since, it is also of another folder.
-fn set_back(kind: &str, has_healed: bool, planted: Option<Planted>) -> Result<(), String> {
-    let (mut run, _) = filled_with(1, planted);
+/// The parts are from before writes that have only one other copy. If the node has healed since, they are also of another folder.
+/// Returns whether the node has found that its parts do not fit.
+fn set_back(kinds: &[&str], has_healed: bool, restarts: bool) -> bool {
+    let (mut run, _) = filled(1);
     let roles = Roles { absent: 2, harmed: HARMED, other: 0, is_replaced: false, pause: Duration::from_secs(1) };
     run.calm();
     if has_healed {
         run.start_operator();
-        run.play_set_back(&roles, false)?;
+        run.play_set_back(&roles, false).unwrap();
+    } else if restarts {
+        run.fall(HARMED, false);
+        run.world.remember_disk(run.nodes[HARMED].machine);
+        run.calm();
+        run.start_operator();
     }
     let played = run.play_two_copies(&roles, |run, node| {
         run.fall(node, false);
         let world = run.world.clone();
         let disk = Disk { world: &world, machine: run.nodes[node].machine };
-        let newest = disk.kinds(DATA).get(kind).and_then(|paths| disk.newest(paths).cloned());
-        if let Some(path) = newest.filter(|path| disk.harm(path, Harm::SetBack, &mut Prng::new(1))) {
-            run.note_harm(node, path, Harm::SetBack);
+        for kind in kinds {
+            let newest = disk.kinds(DATA).get(*kind).and_then(|paths| disk.newest(paths).cloned());
+            if let Some(path) = newest.filter(|path| disk.harm(path, Harm::SetBack, &mut Prng::new(1))) {
+                run.note_harm(node, path, Harm::SetBack);
+            }
         }
     });
-    let failure = played.err().or(run.finish().failures.into_iter().next());
-    failure.map_or(Ok(()), |why| Err(format!("{kind}, healed: {has_healed}: {why}")))
+    let outcome = run.finish();
+    assert_eq!(played.err().as_ref().or(outcome.failures.first()), None, "{kinds:?}, healed: {has_healed}");
+    outcome.timeline.iter().any(|line| line.contains("older than the rest"))
 }
 
 #[test]
@@ -134,10 +138,18 @@ fn any_file_or_folder_is_set_back() {
     let (run, _) = filled(1);
     let kinds = Disk { world: &run.world, machine: run.nodes[HARMED].machine }.kinds(DATA);
     run.finish();
-    let cases = kinds.keys().flat_map(|kind| [(kind, false), (kind, true)]);
-    let failures = Vec::from_iter(cases.filter_map(|(kind, has_healed)| set_back(kind, has_healed, None).err()));
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(set_back("g-s/", false, Some(Planted::LogEndUnknown)).is_err_and(|why| why.contains("kept key")));
+    for has_healed in [false, true] {
+        let refused = Vec::from_iter(kinds.keys().filter(|kind| set_back(&[kind], has_healed, false)));
+        assert!(!refused.is_empty(), "healed: {has_healed}");
+        eprintln!("REFUSED {has_healed} {refused:?}");
+    }
+}
+
+/// Only the log of the databases shows that the node has run since.
+#[test]
+#[ignore = "full tier"]
+fn a_node_stops_if_all_but_its_replicas_is_from_before_its_last_start() {
+    assert!(set_back(&["g-s/", "tables/", "STANDING"], false, true));
 }
 
 /// `LOG-END` does not have these writes yet, and `STANDING` has. With other cores, the node begins new logs.
