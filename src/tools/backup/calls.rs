@@ -3,8 +3,9 @@
 use super::{say, show};
 use ringkv_base::limits::DATABASES;
 use ringkv_client::{Answer, Client, ClientError, Data};
+use ringkv_io::host;
 use ringkv_wire::command::{Call, Command, ErrorCode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The pauses between so many tries add up to several seconds, which is longer than an election.
 const TRIES: u32 = 10;
@@ -77,9 +78,9 @@ pub(super) type Outcome<T = Data> = Result<T, ClientError>;
 pub(super) fn run<T>(client: &mut Client, commands: &[Command<'_>], read: fn(Answer) -> Outcome<T>) -> Result<Vec<Outcome<T>>, String> {
     let mut outcomes: Vec<Outcome<T>> = commands.iter().map(|_| Err(ClientError::TimedOut)).collect();
     let mut open: Vec<usize> = (0..commands.len()).collect();
-    let mut advanced = Instant::now();
+    let mut advanced = host::mono();
     for attempt in 0..TRIES {
-        if open.is_empty() || attempt > 1 && advanced.elapsed() > PATIENCE {
+        if open.is_empty() || attempt > 1 && host::mono().since(advanced) > PATIENCE {
             break;
         }
         if attempt > 0 {
@@ -91,7 +92,7 @@ pub(super) fn run<T>(client: &mut Client, commands: &[Command<'_>], read: fn(Ans
             outcomes[*at] = outcome.and_then(read);
         }
         if open.extract_if(.., |at| !outcomes[*at].as_ref().is_err_and(is_transient)).count() > 0 {
-            advanced = Instant::now();
+            advanced = host::mono();
         }
     }
     if !open.is_empty() {
