@@ -102,7 +102,7 @@ fn any_file_or_folder_is_gone() {
 }
 
 /// The parts are from before writes that have only one other copy. If the node has healed since, they are also of another folder.
-/// Returns whether the node has found that its parts do not fit.
+/// Returns whether the node has found damage that it cannot mend.
 fn set_back(kinds: &[&str], has_healed: bool, restarts: bool) -> bool {
     let (mut run, _) = filled(1);
     let roles = Roles { absent: 2, harmed: HARMED, other: 0, is_replaced: false, pause: Duration::from_secs(1) };
@@ -129,7 +129,7 @@ fn set_back(kinds: &[&str], has_healed: bool, restarts: bool) -> bool {
     });
     let outcome = run.finish();
     assert_eq!(played.err().as_ref().or(outcome.failures.first()), None, "{kinds:?}, healed: {has_healed}");
-    outcome.timeline.iter().any(|line| line.contains("older than the rest"))
+    outcome.timeline.iter().any(|line| line.contains("stop this node, and say"))
 }
 
 #[test]
@@ -140,8 +140,7 @@ fn any_file_or_folder_is_set_back() {
     run.finish();
     for has_healed in [false, true] {
         let refused = Vec::from_iter(kinds.keys().filter(|kind| set_back(&[kind], has_healed, false)));
-        assert!(!refused.is_empty(), "healed: {has_healed}");
-        eprintln!("REFUSED {has_healed} {refused:?}");
+        assert!(!refused.is_empty() && refused.len() < kinds.len(), "healed: {has_healed}, refused: {refused:?}");
     }
 }
 

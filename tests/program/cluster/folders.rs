@@ -3,7 +3,7 @@
 use super::{databases, is_settled, partitions};
 use crate::common::cluster::{Cluster, NODES};
 use crate::common::dialogue::{answer, answers, tool_words};
-use crate::common::{BINARY, Node, PATIENCE, becomes, eventually};
+use crate::common::{BINARY, Node, PATIENCE, becomes, eventually, run};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::fs::{self, File};
@@ -235,6 +235,7 @@ fn a_replica_whose_tables_alone_are_set_back_stops() {
     flush(&cluster, 1);
     cluster.kill(1);
     fs::remove_dir_all(&tables).and_then(|()| fs::rename(&older, &tables)).expect("the older ones take their place");
+    assert_eq!(run(&["verify", cluster.data(1).to_str().expect("a path of UTF-8")]).code, exit::DATA_DAMAGED);
     cluster.restart(1);
     assert!(becomes(PATIENCE, || cluster.node(1).said().contains("they are older than its log")), "{}", cluster.said());
     answers(cluster.node(1), &[("get mark", "2")]);
