@@ -317,6 +317,8 @@ pub enum Outcome {
     Read,
     /// Too few replicas are reachable for the level. A put has sent nothing to be stored. `version` is set if the put had one.
     Unavailable { need: u16, alive: u16, version: Option<Version> },
+    /// So many replicas have lost the key to damage that the others cannot meet the level, even when all are up. `node` is one of them.
+    Damaged { node: u64 },
     /// The deadline passed before anything was sent to be stored.
     DeadlinePassed,
     /// A retry carries a version that this cluster cannot have issued.
@@ -481,6 +483,22 @@ impl Roster {
     /// How many owners a read needs.
     pub fn readers(&self, level: Level) -> usize {
         self.need(level, Access::Read, None).owners
+    }
+
+    /// Why a read fails, if too few replicas are usable. `damaged` have refused it with `Refusal::Damaged`.
+    pub fn lacks_readers(&self, level: Level, is_usable: impl Fn(u64) -> bool, damaged: &[u64]) -> Option<Outcome> {
+        let need = Need { pending: 0, ..self.need(level, Access::Read, None) };
+        let among = |is_in: &dyn Fn(u64) -> bool| self.everybody().filter(|at| is_in(self.nodes[at]));
+        self.shortage(need, among(&is_usable), among(&|node| damaged.contains(&node)))
+    }
+
+    /// The outcome of a read, if `possible` cannot meet `need`.
+    fn shortage(&self, need: Need, possible: Set, damaged: Set) -> Option<Outcome> {
+        let (needed, alive) = self.lacks(need, possible)?;
+        Some(match damaged.iter().next().filter(|_| self.lacks(need, self.everybody().without(damaged)).is_some()) {
+            Some(at) => Outcome::Damaged { node: self.nodes[at] },
+            None => Outcome::Unavailable { need: needed, alive, version: None },
+        })
     }
 
     /// If too few replicas are alive for a write, returns how many are needed and how many are alive.

@@ -681,7 +681,7 @@ fn answer_proposer(cluster: &Rc<Cluster>, ticket: Ticket, head: Head, ask: Ask) 
     };
     let now = cluster.io.now();
     match store_register(&cluster.engine, DECISION_KEY, &register) {
-        Err(error) => cluster.refuse_peer(&ticket, refusal_of(&error)),
+        Err(error) => cluster.refuse_peer(&ticket, refusal_of(&cluster.engine, &error)),
         Ok(seq) => {
             let mut frame = Vec::new();
             let head_back = Head { epoch: cluster.epoch(), deadline_ms: 0 };
@@ -706,7 +706,7 @@ fn raise_and_answer(cluster: &Rc<Cluster>, ticket: Ticket, (head, ask): (Head, A
         };
         match raised {
             Ok(()) => answer_proposer(&ours, ticket, head, ask),
-            Err(error) => ours.refuse_peer(&ticket, refusal_of(&error)),
+            Err(error) => ours.refuse_peer(&ticket, refusal_of(&ours.engine, &error)),
         }
         ours.admit.end();
     }));

@@ -424,7 +424,7 @@ async fn serve_repair(
         }
         Serve::Store(cells, then) => {
             let refused = Intake::new(&cluster.store, &cluster.repair, *scope, session).store(&cells).await;
-            refused.map(|refused| then.stored(refused)).map_err(|error| refusal_of(&error))
+            refused.map(|refused| then.stored(refused)).map_err(|error| refusal_of(&cluster.engine, &error))
         }
         Serve::List(span, then) => {
             let is_move = comes_to(cluster, scope, from);
@@ -442,7 +442,7 @@ async fn serve_repair(
                     }
                     return;
                 }
-                Err(error) => Err(refusal_of(&error)),
+                Err(error) => Err(refusal_of(&cluster.engine, &error)),
             }
         }
     };
@@ -464,7 +464,7 @@ async fn serve_copies(
 ) {
     let (_permit, large) = match room_for_copies(cluster, places, listed).await {
         Ok(room) => room,
-        Err(error) => return cluster.refuse_peer(ticket, refusal_of(&error)),
+        Err(error) => return cluster.refuse_peer(ticket, refusal_of(&cluster.engine, &error)),
     };
     let promise = match (&ticket.origin, large) {
         (Origin::Peer(conn), Some(len)) => match within(&cluster.io, deadline, conn.promise(len)).await {
@@ -480,7 +480,7 @@ async fn serve_copies(
             doubt_if_equal(cluster, scope, span, &answer);
             answer_repair(cluster, ticket, answer);
         }
-        Err(error) => cluster.refuse_peer(ticket, refusal_of(&error)),
+        Err(error) => cluster.refuse_peer(ticket, refusal_of(&cluster.engine, &error)),
     }
     drop(promise);
 }

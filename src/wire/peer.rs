@@ -140,6 +140,8 @@ pub enum Refusal {
     NotReplica,
     /// The node has yet to take over what it lost (M3).
     NotVoting,
+    /// The place lies in a range that the node has lost, and cannot fetch for now (I8). Release 0.1.15 reads it as `NotVoting`.
+    Damaged,
     /// At or below the fence, or of a term that is over.
     Fenced,
     /// The version lies so many milliseconds ahead of the node's wall clock.
@@ -425,6 +427,7 @@ fn refusal_parts(why: Refusal) -> (u8, u64) {
         Refusal::Behind { epoch } => (2, epoch),
         Refusal::NotReplica => (3, 0),
         Refusal::NotVoting => (4, 0),
+        Refusal::Damaged => (4, 1),
         Refusal::Fenced => (5, 0),
         Refusal::ClockAhead { ms } => (6, ms),
         Refusal::DeadlinePassed => (7, 0),
@@ -581,7 +584,8 @@ fn refusal_of(why: u8, detail: u64) -> Result<Refusal, WireError> {
         1 => Refusal::EpochOld { epoch: detail },
         2 => Refusal::Behind { epoch: detail },
         3 => Refusal::NotReplica,
-        4 => Refusal::NotVoting,
+        4 if detail == 0 => Refusal::NotVoting,
+        4 => Refusal::Damaged,
         5 => Refusal::Fenced,
         6 => Refusal::ClockAhead { ms: detail },
         7 => Refusal::DeadlinePassed,

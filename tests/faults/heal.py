@@ -20,6 +20,8 @@ KEYS = 3000
 VALUE_BYTES = 1000
 BATCH = 500
 DELETED_ONE_IN = 50
+# The number of the first namespace that a test makes.
+MERGING = 2
 
 
 def key_of(number: int) -> bytes:
@@ -137,9 +139,10 @@ def in_a_cluster() -> None:
     wait_for("the cluster is settled", lambda: json.loads(nodes[0].tool("cluster", "status", "--json"))["settled"])
 
 
-def refused_keys(node: Node) -> list[int]:
+def refused_keys(node: Node, namespace: int = 1, keys: int = KEYS) -> list[int]:
     client, refused = node.client(), []
-    for number in range(KEYS):
+    client.namespace = namespace
+    for number in range(keys):
         try:
             assert get(client, number) == expected(number), number
         except Error as error:
@@ -183,8 +186,56 @@ def a_database_alone() -> None:
     scrub([node])
 
 
+def fill_merging(nodes: list[Node]) -> None:
+    """Like `fill`, with a tenth of the keys, in a namespace with a conflict policy."""
+    client = nodes[0].client()
+    client.namespace = client.create_merging("merging", "siblings", "all")
+    assert client.namespace == MERGING
+    wait_for("all nodes know the namespace", lambda: all("merging" in node.client().namespaces() for node in nodes))
+    for number in filter(expected, range(KEYS // 10)):
+        client.put(key_of(number), value_of(number))
+    nodes[0].tool("ns", "alter", "merging", "--default-level", "quorum")
+    flush(nodes)
+
+
+def ruin(node: Node) -> None:
+    """Flips a bit in the middle of each table."""
+    node.kill()
+    assert all(flip([table], 0.5) for table in tables_of(node))
+
+
+@scope()
+def with_a_conflict_policy() -> None:
+    """The node with the damage passes its requests on."""
+    nodes = cluster(3, "--vnodes", 32)
+    fill_merging(nodes)
+    ruin(nodes[0])
+    nodes[0].restart().await_answers("all")
+    assert refused_keys(nodes[0], MERGING, KEYS // 10) == []
+
+
+@scope()
+def in_a_cluster_of_two() -> None:
+    """Nobody can mend the keys. Each kind of read names the damage, and does not wait for its deadline."""
+    nodes = cluster(2, "--vnodes", 32)
+    fill(nodes, KEYS)
+    fill_merging(nodes)
+    ruin(nodes[0])
+    nodes[0].restart().await_answers("all")
+    nodes[0].tool("cluster", "scrub")
+    wait_for("the scrub ends", lambda: "scrubbed" not in attempt(built(), "cluster", "damage", "--port", nodes[0].port).stdout)
+    nodes[0].await_line("accept-loss")
+    for node in nodes:
+        assert refused_keys(node) and refused_keys(node, MERGING, KEYS // 10)
+        for words in (["backup", node.data / "backup"], ["scan"], ["scan", "--namespace", "merging"]):
+            ended = attempt(built(), *words, "--port", node.port)
+            assert ended.returncode != 0 and "ringkv cluster damage" in ended.stderr, ended.stderr
+
+
 def test(_: argparse.Namespace) -> None:
     in_a_cluster()
+    with_a_conflict_policy()
+    in_a_cluster_of_two()
     alone()
     a_database_alone()
 

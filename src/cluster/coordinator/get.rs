@@ -78,6 +78,8 @@ pub struct Get {
     gone: Set,
     /// Replicas that have refused the write-back for lack of room.
     full: Set,
+    /// Replicas that have lost the key, and cannot fetch it for now.
+    damaged: Set,
     /// Replicas that are not asked, because their cell cannot be written back.
     avoided: Set,
     /// The latest time that a question of this attempt has carried.
@@ -108,6 +110,7 @@ impl Get {
             acked: Set::default(),
             gone: Set::default(),
             full: Set::default(),
+            damaged: Set::default(),
             avoided: Set::default(),
             asked_ms: 0,
             behind: Behind::default(),
@@ -165,7 +168,7 @@ impl Get {
         (self.answering, self.owing, self.tried, self.hedged, self.given, self.acked, self.behind) = Default::default();
         (self.asked, self.cell, self.floor) = (vec![Asked::default(); roster.len], None, Version::ZERO);
         self.gone = roster.everybody().without(alive);
-        (self.tried, self.full, self.asked_ms) = (self.avoided, Set::default(), 0);
+        (self.tried, self.full, self.damaged, self.asked_ms) = (self.avoided, Set::default(), Set::default(), 0);
         if let Some((need, alive)) = roster.lacks(self.need, alive.without(self.avoided)) {
             return self.end(turn, Outcome::Unavailable { need, alive, version: None });
         }
@@ -302,6 +305,10 @@ impl Get {
                 self.answering.remove(at);
                 self.behind.add(turn.now, at);
             }
+            Refusal::Damaged => {
+                self.answering.remove(at);
+                self.damaged.add(at);
+            }
             Refusal::DiskFull => self.full.add(at),
             Refusal::ClockAhead { ms } => turn.out.push(Effect::Skewed { node: from.node, ahead_ms: ms }),
             _ => {}
@@ -423,8 +430,9 @@ impl Get {
         self.ask_more(turn);
         let (roster, need, answering) = (&self.start.roster, self.need, self.answering);
         if !roster.is_met(need, answering) {
-            if let Some((need, alive)) = roster.lacks(need, roster.everybody().without(self.gone.or(self.avoided)).or(answering)) {
-                self.end(turn, Outcome::Unavailable { need, alive, version: None });
+            let possible = roster.everybody().without(self.gone.or(self.avoided)).or(answering);
+            if let Some(outcome) = roster.shortage(need, possible, self.damaged) {
+                self.end(turn, outcome);
             }
             return;
         }

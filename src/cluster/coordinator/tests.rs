@@ -259,6 +259,21 @@ fn the_dialogues_are_as_written() {
 }
 
 #[test]
+fn a_get_ends_at_once_when_damage_leaves_too_few_replicas() {
+    let answer = |level, alive: &[u64], damaged: &[u64]| {
+        let mut stage = Stage { living: Living(alive.to_vec(), true), ..Stage::new() };
+        let mut get = stage.get("get", level);
+        damaged.iter().for_each(|node| stage.say("damaged", |turn| get.on_refused(turn, from(*node, 1), Refusal::Damaged)));
+        stage.said.split_once("answer ").map(|(_, answer)| answer.trim().to_owned()).unwrap_or_default()
+    };
+    assert_eq!(answer(Level::Quorum, &[1, 2, 3], &[1]), "");
+    assert_eq!(answer(Level::One, &[1, 2, 3], &[1, 2]), "");
+    assert_eq!(answer(Level::Quorum, &[1, 2, 3], &[1, 2]), "Damaged { node: 1 }");
+    assert_eq!(answer(Level::All, &[1, 2, 3], &[2]), "Damaged { node: 2 }");
+    assert_eq!(answer(Level::Quorum, &[1, 2], &[1]), "Unavailable { need: 2, alive: 1, version: None }");
+}
+
+#[test]
 fn a_clock_that_is_hours_ahead_is_lived_with() {
     let mut stage = Stage::new();
     let (hour, deadline) = (3_600_000 << 16, Mono(100_000_000));

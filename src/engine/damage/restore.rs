@@ -77,6 +77,11 @@ impl Engine {
         }
     }
 
+    /// Whether `set_obstacle` has named one.
+    pub fn has_obstacle(&self) -> bool {
+        self.core.damage.seat.as_ref().is_some_and(|seat| seat.with(|row| row.obstacle.is_some()))
+    }
+
     /// Whether the operator has said `Care::accept_loss` since the last call.
     pub fn take_acceptance(&self) -> bool {
         self.core.damage.seat.as_ref().is_some_and(|seat| seat.with(|row| std::mem::take(&mut row.is_loss_accepted)))

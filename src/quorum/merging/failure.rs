@@ -1,5 +1,6 @@
 //! Why a request to a namespace with a conflict policy has no answer, for clients of both protocols.
 
+use ringkv_cluster::coordinator::Outcome;
 use ringkv_conflict::edit::EditError;
 use ringkv_engine::EngineError;
 use ringkv_runtime::Common;
@@ -15,16 +16,31 @@ pub struct Failure {
     pub message: Cow<'static, str>,
     /// Replicas that were needed, and that could be reached.
     pub replicas: (u16, u16),
+    /// This replica has met damage when it read the key, so nothing was written.
+    pub(super) is_damage: bool,
 }
 
 impl Failure {
     pub fn new(code: ErrorCode, message: impl Into<Cow<'static, str>>) -> Failure {
-        Failure { code, message: message.into(), replicas: (0, 0) }
+        Failure { code, message: message.into(), replicas: (0, 0), is_damage: false }
     }
 
     pub fn unavailable((need, alive): (u16, u16)) -> Failure {
         let message = format!("{need} replicas are needed, and {alive} can be reached");
         Failure { replicas: (need, alive), ..Failure::new(ErrorCode::Unavailable, message) }
+    }
+
+    pub(crate) fn damaged(node: u64) -> Failure {
+        format!("damage on disk has cost node {node} these keys, and too few replicas are left; see ringkv cluster damage").into()
+    }
+
+    /// Of a read that has failed.
+    pub(super) fn of_read(outcome: Outcome) -> Failure {
+        match outcome {
+            Outcome::Unavailable { need, alive, .. } => Failure::unavailable((need, alive)),
+            Outcome::Damaged { node } => Failure::damaged(node),
+            _ => Failure::late(),
+        }
     }
 
     pub fn late() -> Failure {
@@ -65,7 +81,7 @@ impl Failure {
 
 impl From<EngineError> for Failure {
     fn from(error: EngineError) -> Failure {
-        Failure::new(code_of(&error), error.to_string())
+        Failure { is_damage: error.is_damage(), ..Failure::new(code_of(&error), error.to_string()) }
     }
 }
 

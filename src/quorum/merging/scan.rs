@@ -68,11 +68,9 @@ impl Merging {
         let Some(cluster) = self.cluster.as_ref().filter(|_| level != Level::One) else {
             return Ok(self.engine.keys_with_fields(namespace, first).await?);
         };
-        match scan::list_at(cluster, level, &PageWanted { namespace, first, ..PageWanted::default() }, deadline).await {
-            Ok(page) => Ok((page.keys.into_iter().map(|(key, _)| key).collect(), page.last.and_then(|key| token_of(&key).checked_add(1)))),
-            Err(Outcome::Unavailable { need, alive, .. }) => Err(Failure::unavailable((need, alive))),
-            Err(_) => Err(Failure::late()),
-        }
+        let wanted = PageWanted { namespace, first, ..PageWanted::default() };
+        let page = scan::list_at(cluster, level, &wanted, deadline).await.map_err(Failure::of_read)?;
+        Ok((page.keys.into_iter().map(|(key, _)| key).collect(), page.last.and_then(|key| token_of(&key).checked_add(1))))
     }
 
     /// What PTTL answers for each key, or None if it is absent. Afterwards this replica has what the others had of these keys.

@@ -4,6 +4,8 @@ use super::Merging;
 use super::failure::Failure;
 use super::run::Ran;
 use crate::cluster::Cluster;
+use crate::serving::shares::Refusers;
+use crate::store::refusal_by_damage;
 use ringkv_base::limits::{CHUNK_BYTES, FRAME_BYTES_MAX};
 use ringkv_base::record::{Version, core_of, token_of, vnode_of};
 use ringkv_base::time::Mono;
@@ -18,7 +20,7 @@ use ringkv_runtime::mailbox::Mail;
 use ringkv_runtime::replies::remaining;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::call::{Item, encode_called, items};
-use ringkv_wire::command::{Command, Condition, ErrorCode, Reply, Request, TTL_NEVER, Value};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Level, Reply, Request, TTL_NEVER, Value};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, decode_request, encode_reply, encode_request};
 use ringkv_wire::peer::{Head, Message, Refusal};
@@ -93,15 +95,25 @@ impl Merging {
         Ok(())
     }
 
-    /// One try of a request, here or at a replica.
+    /// One try of a request: here, or at another replica if this node has no sound copy.
     async fn frames_for(&self, request: &Request<'_>, id: u64, deadline: Mono) -> Result<Frames, Failure> {
-        if let Some(cluster) =
-            self.cluster.as_ref().filter(|cluster| !cluster.store.gives_dots(request.namespace, self.vnode_asked(request)))
-            && let Some(frames) = Box::pin(self.forward(cluster, request, id, deadline)).await?
-        {
-            return Ok((frames, None));
+        let (vnode, refusers) = (self.vnode_asked(request), Refusers::default());
+        loop {
+            if self.cluster.as_ref().is_none_or(|cluster| cluster.store.gives_dots(request.namespace, vnode)) {
+                let done = self.carry_out(request, id, deadline).await;
+                let Some((cluster, why)) = self.cluster.as_ref().zip(self.damage_in(&done)) else { return done };
+                refusers.note(cluster.me, Some(why));
+            }
+            let cluster = self.cluster.as_ref().expect("a lone node has its answer");
+            if let Some(frames) = Box::pin(self.forward(cluster, (request, id), &refusers, deadline)).await? {
+                return Ok((frames, None));
+            }
         }
-        self.carry_out(request, id, deadline).await
+    }
+
+    /// The refusal of a replica whose try has failed for damage that it knows of.
+    fn damage_in(&self, done: &Result<Frames, Failure>) -> Option<Refusal> {
+        (done.as_ref().is_err_and(|failure| failure.is_damage) && self.engine.has_damage()).then(|| refusal_by_damage(&self.engine))
     }
 
     fn vnode_asked(&self, request: &Request<'_>) -> u32 {
@@ -111,29 +123,31 @@ impl Merging {
         }
     }
 
-    /// Asks the first owner that takes the request. A write is not asked twice where it may have happened. None: this node is an owner now.
-    async fn forward(&self, cluster: &Rc<Cluster>, request: &Request<'_>, id: u64, deadline: Mono) -> Result<Option<Vec<u8>>, Failure> {
+    /// Asks the other owners, until one takes the request. A write is not asked twice where it may have happened. None: try again.
+    async fn forward(
+        &self,
+        cluster: &Rc<Cluster>,
+        (request, id): (&Request<'_>, u64),
+        refusers: &Refusers,
+        deadline: Mono,
+    ) -> Result<Option<Vec<u8>>, Failure> {
         let (vnode, mut frame) = (self.vnode_asked(request), Vec::new());
         encode_request(&mut frame, id, request);
         let errand = Errand::Forward { form: Form::from(request), id, body: &frame[HEADER_BYTES..] };
-        while !cluster.store.gives_dots(request.namespace, vnode) {
-            self.check_not_emptied(request.namespace)?;
-            let roster = cluster.ring.roster(request.namespace, self.first_token(vnode));
-            if !roster.owners().iter().any(|node| cluster.is_alive(*node)) {
-                return Err(Failure::unavailable((1, 0)));
+        self.check_not_emptied(request.namespace)?;
+        let roster = cluster.ring.roster(request.namespace, self.first_token(vnode));
+        for node in refusers.others(cluster, &roster, Level::One).map_err(Failure::of_read)?.into_iter().filter(|node| *node != cluster.me)
+        {
+            match cluster.errand(node, vnode, errand, deadline).await {
+                Ok(frames) => return Ok(Some(frames)),
+                Err(None) if request.command.may_write() => return Err(Failure::unknown()),
+                Err(why) => _ = refusers.note(node, why),
             }
-            for &node in roster.owners().iter().filter(|node| **node != cluster.me && cluster.is_alive(**node)) {
-                match cluster.errand(node, vnode, errand, deadline).await {
-                    Ok(frames) => return Ok(Some(frames)),
-                    Err(None) if request.command.may_write() => return Err(Failure::unknown()),
-                    Err(_) => {}
-                }
-            }
-            if self.io.now() >= deadline {
-                return Err(Failure::late());
-            }
-            self.io.sleep(BEHIND_RETRY).await;
         }
+        if self.io.now() >= deadline {
+            return Err(Failure::late());
+        }
+        self.io.sleep(BEHIND_RETRY).await;
         Ok(None)
     }
 
@@ -167,7 +181,9 @@ impl Merging {
         if !is_here || !self.is_merging(namespace) || !cluster.store.gives_dots(namespace, vnode) || self.is_closing() {
             return Err(Refusal::NotReplica);
         }
-        let failure = match self.carry_out(&request, id, self.deadline(head.deadline_ms)).await {
+        let done = self.carry_out(&request, id, self.deadline(head.deadline_ms)).await;
+        self.damage_in(&done).map_or(Ok(()), Err)?;
+        let failure = match done {
             Ok((frames, _)) if frames.len() <= FRAME_BYTES_MAX => return Ok(frames),
             Ok(_) => Failure::new(ErrorCode::TooLarge, "the answer is over 16 MiB; use SSCAN or HSCAN"),
             // The sender begins again under the new id. If this node did so, both might.

@@ -109,7 +109,7 @@ impl Merging {
         let sums = || ranges.iter().map(|range| open.state.borrow().sum(range)).collect::<Vec<_>>();
         let (planned, mut same) = (sums(), vec![true; ranges.len()]);
         for (cluster, node) in self.cluster.iter().cycle().zip(others) {
-            let found = self.compare(cluster, node, work, &ranges, (version.hlc(), ties.is_some())).await?;
+            let found = self.compare(cluster, node, work, &ranges, (version.hlc(), ties.is_some())).await.ok()?;
             same.iter_mut().zip(found.same).for_each(|(same, too)| *same &= too);
         }
         same.iter_mut().zip(planned.into_iter().zip(sums())).for_each(|(same, (planned, now))| *same &= planned == now);

@@ -4,7 +4,7 @@ use super::Merging;
 use super::failure::Failure;
 use super::open::OpenKey;
 use crate::cluster::Cluster;
-use crate::serving::shares::first;
+use crate::serving::shares::{Refusers, first};
 use crate::store::{Store, refusal_of};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::Mono;
@@ -76,15 +76,13 @@ impl Merging {
         ranges: &[RangeInclusive<u64>],
         level: Level,
     ) -> Result<(), Failure> {
+        let refusers = Refusers::default();
         while self.io.now() < work.deadline {
             self.check_tenure(work.key, work.open)?;
             let roster = cluster.ring.roster(work.key.namespace, work.key.token);
-            let others: Vec<u64> = roster.owners().iter().copied().filter(|node| *node != cluster.me && cluster.is_alive(*node)).collect();
-            let need = roster.readers(level);
-            if others.len() + 1 < need {
-                return Err(Failure::unavailable((need as u16, others.len() as u16 + 1)));
-            }
-            if let Some(lacking) = first(need - 1, others.iter().map(|node| self.pull(cluster, *node, work, ranges))).await {
+            let others = refusers.others(cluster, &roster, level).map_err(Failure::of_read)?.into_iter().filter(|node| *node != cluster.me);
+            let pull = async |node| self.pull(cluster, node, work, ranges).await.inspect_err(|why| _ = refusers.note(node, *why)).ok();
+            if let Some(lacking) = first(roster.readers(level) - 1, others.map(pull)).await {
                 let lacking = lacking.concat();
                 if lacking.is_empty() {
                     return Ok(());
@@ -99,19 +97,25 @@ impl Merging {
         Err(Failure::late())
     }
 
-    /// Stores what another replica has beyond this one, and gives what that lacks. None: it failed.
-    async fn pull(&self, cluster: &Rc<Cluster>, node: u64, work: Work<'_>, ranges: &[RangeInclusive<u64>]) -> Option<Vec<ShareCell>> {
+    /// Stores what another replica has beyond this one, and gives what that lacks. The errors are those of `errand`.
+    async fn pull(
+        &self,
+        cluster: &Rc<Cluster>,
+        node: u64,
+        work: Work<'_>,
+        ranges: &[RangeInclusive<u64>],
+    ) -> Result<Vec<ShareCell>, Option<Refusal>> {
         let (mut open, mut lacking) = (ranges.to_vec(), Vec::new());
         // What is written meanwhile is sent by its own writer.
         let begun = self.engine.with_clock(|clock| clock.last());
         while !open.is_empty() {
             let ranges = open.split_off(open.len().saturating_sub(RANGES_MAX));
             let found = self.compare(cluster, node, work, &ranges, (0, self.is_linked(work.key.namespace))).await?;
-            self.store(work, &found.theirs).ok()?;
+            self.store(work, &found.theirs).map_err(|_| None)?;
             lacking.extend(found.ours.into_iter().filter(|cell| cell.version.hlc() <= begun));
             open.extend(found.open);
         }
-        Some(lacking)
+        Ok(lacking)
     }
 
     /// One question to another replica, which stamps above `above` from then on.
@@ -122,12 +126,12 @@ impl Merging {
         Work { key, open, deadline }: Work<'_>,
         ranges: &[RangeInclusive<u64>],
         (above, knows_link): (u64, bool),
-    ) -> Option<Differences> {
+    ) -> Result<Differences, Option<Refusal>> {
         let mut question = Vec::new();
         compare::ask(&open.state.borrow(), ranges, &mut question);
         let errand = Errand::Compare { namespace: key.namespace, key: key.key, above, knows_link, question: &question };
-        let answer = cluster.errand(node, self.engine.vnode_of(key), errand, deadline).await.ok()?;
-        compare::differences(&open.state.borrow(), ranges, &answer).ok()
+        let answer = cluster.errand(node, self.engine.vnode_of(key), errand, deadline).await?;
+        compare::differences(&open.state.borrow(), ranges, &answer).map_err(|_| None)
     }
 
     /// The other replica's side.
@@ -145,8 +149,8 @@ impl Merging {
             return Err(Refusal::NotReplica);
         }
         // Below the ceiling the promise outlasts a restart.
-        self.engine.make_ceiling_durable(Version::put(above, 0)).await.map_err(|error| refusal_of(&error))?;
-        let open = self.keys.open(self, key).await.map_err(|error| refusal_of(&error))?;
+        self.engine.make_ceiling_durable(Version::put(above, 0)).await.map_err(|error| refusal_of(&self.engine, &error))?;
+        let open = self.keys.open(self, key).await.map_err(|error| refusal_of(&self.engine, &error))?;
         cluster.store.may_read(head, key)?;
         self.check_tenure(key, &open).map_err(|_| Refusal::NotReplica)?;
         self.engine.with_clock(|clock| clock.observe(above));

@@ -145,7 +145,7 @@ pub fn answer_about_namespaces(cluster: &Cluster, ticket: &Ticket, head: Head, b
         Step::Answer(answer) => (Receipt::FULFILLED, answer),
         Step::Persist { register, then } => match store_register(&cluster.engine, NAMESPACES_DECISION_KEY, &register) {
             Ok(seq) => (Receipt::of(seq), then),
-            Err(error) => return cluster.refuse_peer(ticket, refusal_of(&error)),
+            Err(error) => return cluster.refuse_peer(ticket, refusal_of(&cluster.engine, &error)),
         },
     };
     let bytes = encode(&MoveMessage::Decided(answer));

@@ -141,7 +141,7 @@ pub fn give_remains(cluster: &Rc<Cluster>, ticket: Ticket, head: Head, question:
         match testify(&ours, &question).await {
             Ok(_) if !is_ours(&ours, &question) => ours.refuse_peer(&ticket, Refusal::NotReplica),
             Ok(bytes) => ours.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Errand { bytes: &bytes }),
-            Err(error) => ours.refuse_peer(&ticket, refusal_of(&error)),
+            Err(error) => ours.refuse_peer(&ticket, refusal_of(&ours.engine, &error)),
         }
         ours.admit.end();
     }));

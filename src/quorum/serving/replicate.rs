@@ -4,6 +4,7 @@
 //! the data that it reports is durable. A read that memory cannot answer runs as a task.
 
 use crate::cluster::Cluster;
+use crate::merging::failure::Failure;
 use crate::metadata::decisions;
 use crate::metadata::visit::ANY_NODE;
 use crate::moves;
@@ -165,6 +166,7 @@ impl Cluster {
                     &Reply::Error(ErrorReply { need, alive, version, ..ErrorReply::new(ErrorCode::Unavailable, &message) }),
                 );
             }
+            Outcome::Damaged { node } => Failure::damaged(node).tell(self, ticket),
             Outcome::DeadlinePassed => {
                 self.fail(ticket, ErrorCode::DeadlinePassed, "the deadline passed before enough replicas had answered")
             }
@@ -288,7 +290,7 @@ fn store_when_read(cluster: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticke
                 let answer = ours.store.put(&incoming, held, true);
                 answer.unwrap_or((Message::Refused { why: Refusal::Fenced }, Receipt::FULFILLED))
             }
-            Err(error) => (Message::Refused { why: refusal_of(&error) }, Receipt::FULFILLED),
+            Err(error) => (Message::Refused { why: refusal_of(&ours.engine, &error) }, Receipt::FULFILLED),
         };
         ours.answer_peer(&ticket, receipt, deadline, &answer);
         ours.admit.end();
@@ -307,7 +309,7 @@ async fn read_for(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, ask
     if !asked.full {
         return match Box::pin(cluster.engine.read_versions(&key.place(place.kind, place.element), Cause::Lookup)).await {
             Ok(found) => show_peer(cluster, ticket, asked, found.cell, shown_after(durability, found.settled), deadline),
-            Err(error) => cluster.refuse_peer(ticket, refusal_of(&error)),
+            Err(error) => cluster.refuse_peer(ticket, refusal_of(&cluster.engine, &error)),
         };
     }
     let found = match place.kind {
@@ -316,7 +318,7 @@ async fn read_for(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, ask
     };
     let found = match found {
         Ok(found) => found,
-        Err(error) => return cluster.refuse_peer(ticket, refusal_of(&error)),
+        Err(error) => return cluster.refuse_peer(ticket, refusal_of(&cluster.engine, &error)),
     };
     match found.cell() {
         Some(cell @ Record { body: Body::Chunked { len }, .. }) if !cell.is_expired(asked.now_ms) => {
@@ -343,7 +345,7 @@ async fn read_large(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, (
             let receipt = shown_after(durability, whole.settled());
             show_read(cluster, ticket, asked, whole.cell(), receipt, deadline).await;
         }
-        Err(error) => cluster.refuse_peer(ticket, refusal_of(&error)),
+        Err(error) => cluster.refuse_peer(ticket, refusal_of(&cluster.engine, &error)),
     }
     drop(room);
 }
@@ -371,6 +373,7 @@ fn unknown_because(why: Option<Refusal>) -> &'static str {
         Some(Refusal::DiskFull) => "a replica's disk is full; the write may still happen",
         Some(Refusal::Fenced) => "the write is so old that replicas may have forgotten what came after it",
         Some(Refusal::ClockAhead { .. }) => "a replica's clock is behind the write's version; the write may still happen",
+        Some(Refusal::Damaged) => "a replica has lost this key to damage on disk; the write may still happen",
         Some(Refusal::Stopped) => "a replica has stopped acknowledging; the write may still happen",
         Some(_) => "replicas refused the write; it may still happen",
     }

@@ -5,7 +5,7 @@
 
 use crate::cluster::Cluster;
 use crate::serving::listing::{Held, Listing, PageWanted};
-use crate::serving::shares::first;
+use crate::serving::shares::{Refusers, first};
 use crate::store::refusal_of;
 use ringkv_base::limits::{CHUNK_BYTES, CLOCK_SKEW_MS_MAX};
 use ringkv_base::record::{Body, token_of, vnode_of};
@@ -20,7 +20,6 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::command::{Level, Request, Scan};
 use ringkv_wire::peer::{Head, Message, Refusal};
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -110,16 +109,12 @@ async fn read_doubtful(
 /// The joined pages of as many owners as the level needs.
 pub(crate) async fn list_at(cluster: &Rc<Cluster>, level: Level, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Outcome> {
     let vnode = vnode_of(wanted.first, cluster.node.vnodes);
-    let broken = RefCell::new(Vec::new());
+    let refusers = Refusers::default();
     while cluster.io.now() < deadline {
         let wanted = &PageWanted { namespace: cluster.successor(wanted.namespace).unwrap_or(wanted.namespace), ..wanted.clone() };
         let (topology, roster) = (cluster.topology(), cluster.ring.roster(wanted.namespace, wanted.first));
         let need = if Planted::ScanAsksOneReplica.is_in(cluster.planted) { 1 } else { roster.readers(level) };
-        let mut owners = roster.owners().to_vec();
-        owners.retain(|node| cluster.is_alive(*node) && !broken.borrow().contains(node));
-        if owners.len() < need {
-            return Err(Outcome::Unavailable { need: need as u16, alive: owners.len() as u16, version: None });
-        }
+        let mut owners = refusers.others(cluster, &roster, level)?;
         cluster.detector.borrow().order(cluster.io.now(), &mut owners);
         owners.sort_by_key(|node| *node != cluster.me);
         let ask = async |rank: usize, node: u64| {
@@ -130,11 +125,7 @@ pub(crate) async fn list_at(cluster: &Rc<Cluster>, level: Level, wanted: &PageWa
             while cluster.io.now() < deadline && cluster.is_alive(node) && cluster.topology().epoch_of(vnode) == topology.epoch_of(vnode) {
                 match list_of(cluster, node, wanted, deadline).await {
                     Ok(page) => return Some(page),
-                    Err(Some(Refusal::Stopped | Refusal::DiskFull)) => {
-                        broken.borrow_mut().push(node);
-                        break;
-                    }
-                    Err(_) if cluster.successor(wanted.namespace).is_some() => break,
+                    Err(why) if refusers.note(node, why) || cluster.successor(wanted.namespace).is_some() => break,
                     Err(_) => cluster.io.sleep(BEHIND_RETRY).await,
                 }
             }
@@ -196,10 +187,10 @@ async fn list_here(cluster: &Cluster, head: Head, wanted: &PageWanted, deadline:
     let key = KeyRef { namespace: wanted.namespace, token: wanted.first, key: b"" };
     let permit = within(&cluster.io, deadline, cluster.admit.read(PAGE_BYTES)).await.ok_or(Refusal::DeadlinePassed)?;
     cluster.store.may_read(head, key)?;
-    let (listing, receipt) = read_listing(cluster, wanted).await.map_err(|error| refusal_of(&error))?;
+    let (listing, receipt) = read_listing(cluster, wanted).await.map_err(|error| refusal_of(&cluster.engine, &error))?;
     drop(permit);
     let durable = within(&cluster.io, deadline, receipt.fulfilled(&cluster.engine)).await.ok_or(Refusal::DeadlinePassed)?;
-    durable.map_err(|error| refusal_of(&error))?;
+    durable.map_err(|error| refusal_of(&cluster.engine, &error))?;
     // The vnode may have left meanwhile, and its keys with it.
     cluster.store.may_read(head, key).map(|()| listing)
 }

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::serving::requests::{Begin, BeginPut, Stored, Then, Waiting};
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_base::time::Mono;
-use ringkv_cluster::coordinator::{Levels, Outcome};
+use ringkv_cluster::coordinator::{Levels, Outcome, Roster};
 use ringkv_conflict::state::ShareCell;
 use ringkv_engine::KeyRef;
 use ringkv_peers::links::At;
@@ -12,6 +12,7 @@ use ringkv_runtime::errand::Errand;
 use ringkv_wire::command::Level;
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::peer::{Message, Refusal, decode};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -65,6 +66,31 @@ impl Cluster {
             }
             _ => Err(None),
         }
+    }
+}
+
+/// The replicas that have refused a read for good.
+#[derive(Default)]
+pub(crate) struct Refusers(RefCell<Vec<(u64, Refusal)>>);
+
+impl Refusers {
+    /// Takes the error of an errand. Returns whether it is final.
+    pub(crate) fn note(&self, node: u64, why: Option<Refusal>) -> bool {
+        let why = why.filter(|why| matches!(why, Refusal::Stopped | Refusal::DiskFull | Refusal::Damaged));
+        self.0.borrow_mut().extend(why.map(|why| (node, why)));
+        why.is_some()
+    }
+
+    /// The owners that are left to ask.
+    ///
+    /// # Errors
+    /// They are too few for the level.
+    pub(crate) fn others(&self, cluster: &Cluster, roster: &Roster, level: Level) -> Result<Vec<u64>, Outcome> {
+        let refusers = self.0.borrow();
+        let is_usable = |node| cluster.is_alive(node) && refusers.iter().all(|(refuser, _)| *refuser != node);
+        let damaged = Vec::from_iter(refusers.iter().filter(|(_, why)| *why == Refusal::Damaged).map(|(node, _)| *node));
+        let usable = || roster.owners().iter().copied().filter(|node| is_usable(*node)).collect();
+        roster.lacks_readers(level, is_usable, &damaged).map_or_else(|| Ok(usable()), Err)
     }
 }
 

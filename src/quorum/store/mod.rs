@@ -152,7 +152,7 @@ impl Store {
                     }
                     // The disk may hold it already, and a read waits for that answer.
                     Err(EngineError::DiskFull) if road == Road::WriteBack && !is_all => None,
-                    Err(error) => refused(refusal_of(&error)),
+                    Err(error) => refused(refusal_of(&self.engine, &error)),
                 }
             }
         }
@@ -279,15 +279,19 @@ pub(crate) fn held_of(cell: &Record<'_>, seq: Seq) -> Held {
     Held { version: cell.version, expiry: cell.expiry.version, is_gone: cell.body == Body::Tombstone, seq }
 }
 
-pub(crate) fn refusal_of(error: &EngineError) -> Refusal {
+pub(crate) fn refusal_of(engine: &Engine, error: &EngineError) -> Refusal {
     match error {
         EngineError::DiskFull => Refusal::DiskFull,
         EngineError::Superseded => Refusal::Fenced,
         EngineError::Overloaded | EngineError::TooLarge => Refusal::Overloaded,
-        // The range is mended soon, so a coordinator that needs this replica asks again.
-        EngineError::Corrupt { .. } | EngineError::Lost(_) => Refusal::NotVoting,
+        EngineError::Corrupt { .. } | EngineError::Lost(_) => refusal_by_damage(engine),
         EngineError::Stopped(_) | EngineError::Io(_) | EngineError::Unsupported { .. } => Refusal::Stopped,
     }
+}
+
+/// A range is mended soon, unless something is in the way. So a coordinator that needs this replica usually asks again.
+pub(crate) fn refusal_by_damage(engine: &Engine) -> Refusal {
+    if engine.has_obstacle() { Refusal::Damaged } else { Refusal::NotVoting }
 }
 
 pub(crate) fn key_at<'a>(place: &Place<'a>, token: Token) -> KeyRef<'a> {

@@ -96,7 +96,7 @@ impl Store {
                 self.engine.with_clock(|raised| *raised = clock);
             }
         };
-        let refusal = |error: EngineError| refusal_of(&error);
+        let refusal = |error: EngineError| refusal_of(&self.engine, &error);
         write_copies(&self.engine, &self.trees, &admitted, self.io.wall_ms(), stored).await.map_err(refusal)?;
         self.engine.wait_durable(settled).await.map_err(refusal)?;
         Ok(fates.encode())

@@ -126,8 +126,12 @@ impl Namespace {
         let advice = if self.level == Level::All { "; `--level quorum` needs only a majority" } else { "" };
         for (vnode, page) in vnodes.zip(pages) {
             let mut keys = BTreeSet::new();
-            scan(&mut client, (vnode, self.keys_max), page, &mut keys)
-                .map_err(|error| format!("vnode {vnode} of {name} has too few replicas that answer; the last error: {error}{advice}"))?;
+            scan(&mut client, (vnode, self.keys_max), page, &mut keys).map_err(|error| match error {
+                error if is_transient(&error) => {
+                    format!("vnode {vnode} of {name} has too few replicas that answer; the last error: {error}{advice}")
+                }
+                error => format!("vnode {vnode} of {name} cannot be listed: {}{advice}", say(error)),
+            })?;
             found.extend(keys);
         }
         Ok(found)
