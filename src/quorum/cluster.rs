@@ -49,8 +49,6 @@ pub struct Cluster {
     pub key: Key,
     /// Tells this process from another that claims the same id.
     pub boot: u64,
-    /// The node's `--founders` have not made its data folder, so a single node may have.
-    pub may_have_been_single: bool,
     /// From `Io::planted`, so always `None` in a serving node.
     pub planted: Option<Planted>,
     /// What the whole node has taken over.
@@ -133,7 +131,6 @@ impl Cluster {
             me: plan.node,
             key: plan.key.clone(),
             boot: plan.boot,
-            may_have_been_single: plan.alone.is_some(),
             planted,
             taken: plan.taken.clone(),
             standing: plan.standing.clone(),

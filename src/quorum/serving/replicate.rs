@@ -258,10 +258,10 @@ fn judge_peer(cluster: &Cluster, hello: &PeerHello, wish: Option<LinkWish>) -> R
     Ok(())
 }
 
-/// A single node needs no order to found a cluster, although its folder may stand for a lost disk. So it hears a founded cluster out, and
-/// `prove` reports that the cluster still counts on it (rule I5).
+/// The folder of an only member may stand for a lost disk, whatever has made it. So the node hears a founded cluster out, and `prove`
+/// reports that the cluster still counts on it (rule I5).
 fn may_be_former_cluster(cluster: &Cluster, hello: &PeerHello) -> bool {
-    cluster.may_have_been_single && cluster.topology().has_only(cluster.me) && hello.epoch > FOUNDING_EPOCH
+    cluster.topology().has_only(cluster.me) && hello.epoch > FOUNDING_EPOCH
 }
 
 /// In a task, reads the record's place from disk, then checks and stores the record, and answers.

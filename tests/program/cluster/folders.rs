@@ -400,8 +400,11 @@ fn a_lost_founder_that_began_anew_as_a_single_node_ends_when_its_cluster_calls()
     assert!(eventually(|| cluster.client(1, Level::Quorum).get(b"key")).is_some());
 }
 
-/// Node 2 has the list of two founders, and calls node 1. That one is an only founder, and refuses the call.
-fn assert_only_founder_goes_on(mut cluster: Cluster) {
+#[test]
+fn a_single_node_grows_although_founders_of_a_longer_list_wait_for_it() {
+    let mut cluster = Cluster::plan(2, &[]);
+    assert_eq!(Node::start(&cluster.data(0), &[]).stop().code, exit::CLEAN);
+    cluster.restart(1);
     cluster.founders = 1;
     cluster.restart(0);
     assert!(becomes(PATIENCE, || cluster.node(0).said().contains("were both founded with the same list")), "{}", cluster.said());
@@ -409,18 +412,15 @@ fn assert_only_founder_goes_on(mut cluster: Cluster) {
 }
 
 #[test]
-fn a_single_node_grows_although_founders_of_a_longer_list_wait_for_it() {
-    let mut cluster = Cluster::plan(2, &[]);
-    assert_eq!(Node::start(&cluster.data(0), &[]).stop().code, exit::CLEAN);
-    cluster.restart(1);
-    assert_only_founder_goes_on(cluster);
-}
-
-#[test]
-fn an_ordered_founding_goes_on_although_another_cluster_knows_its_address() {
+fn an_ordered_founding_ends_until_the_cluster_that_counts_on_it_is_stopped() {
     let mut cluster = Cluster::plan(2, &[]).found();
     cluster.kill(0);
     let data = cluster.data(0);
     fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).and_then(|()| fs::write(data.join("FOUND"), "")).expect("an order");
-    assert_only_founder_goes_on(cluster);
+    cluster.founders = 1;
+    let ended = cluster.try_launch(BINARY, 0, &[]).map_or_else(|ended| ended, Node::ends);
+    assert!(ended.code == exit::CONFIG && ended.err.contains("stop its node 2 and start this one again"), "{ended:?}");
+    cluster.kill(1);
+    cluster.restart(0);
+    eventually(|| cluster.client(0, Level::Quorum).put(b"key", b"value"));
 }
