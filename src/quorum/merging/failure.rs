@@ -17,7 +17,7 @@ pub struct Failure {
     /// Replicas that were needed, and that could be reached.
     pub replicas: (u16, u16),
     /// This replica has met damage when it read the key, so nothing was written.
-    pub(super) is_damage: bool,
+    pub is_damage: bool,
 }
 
 impl Failure {

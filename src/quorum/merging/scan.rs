@@ -10,7 +10,7 @@ use crate::serving::scan::READS_AT_ONCE;
 use ringkv_base::limits::{CHUNK_BYTES, SCAN_ENTRIES_MAX};
 use ringkv_base::record::{NamespaceId, Token, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
-use ringkv_cluster::coordinator::{Levels, Outcome};
+use ringkv_cluster::coordinator::Levels;
 use ringkv_engine::KeyRef;
 use ringkv_io::executor::signal::all;
 use ringkv_wire::call::{Item, items};
@@ -91,7 +91,7 @@ impl Merging {
                 Ok((Version::put(ran.found.dot, 0), value))
             }
             // The key has no single string.
-            Err(Failure { code: ErrorCode::Failed | ErrorCode::TooLarge, .. }) => Ok((Version::ZERO, None)),
+            Err(Failure { code: ErrorCode::Failed | ErrorCode::TooLarge, is_damage: false, .. }) => Ok((Version::ZERO, None)),
             Err(failure) => Err(failure),
         }
     }
