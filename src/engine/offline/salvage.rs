@@ -12,7 +12,7 @@
 
 use crate::EngineError;
 use crate::compaction::pick::Policy;
-use crate::folder::recover::{LATER_LAYOUT, TABLES, shard_name};
+use crate::folder::recover::{LATER_LAYOUT, TABLES, exists, shard_name};
 use crate::format::layout::LAYOUT;
 use crate::format::layout::{BadLayout, Layout, layout_block, parse_layout};
 use crate::format::manifest::{Edit, Level, Part, TableId, TableRecord};
@@ -106,6 +106,9 @@ pub async fn salvage(io: &Io, from: &Path, to: &Path) -> Result<SalvageReport, E
     let refused = |why: &str| EngineError::Io(std::io::Error::new(std::io::ErrorKind::InvalidInput, why.to_owned()));
     if to.starts_with(from) {
         return Err(refused("the new folder must not lie in the damaged one"));
+    }
+    if !exists(io, &from.join(LAYOUT)).await? {
+        return Err(EngineError::corrupt(LAYOUT, 0, Malformed("the file is gone, and only it says how keys lie in the others")));
     }
     let layout = parse_layout(&read_file(io, &from.join(LAYOUT)).await?).map_err(|bad| match bad {
         BadLayout::Damaged(what) => EngineError::corrupt(LAYOUT, 0, what),
