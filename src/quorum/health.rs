@@ -12,6 +12,7 @@ use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::gossip::member::State;
 use ringkv_cluster::groups::databases::Placement;
 use ringkv_cluster::quorum::majority;
+use ringkv_cluster::topology::decide::acceptors;
 use ringkv_cluster::topology::takeover::all_takers;
 use ringkv_cluster::topology::words;
 use ringkv_cluster::topology::{Change, NodeState, Topology};
@@ -111,8 +112,20 @@ pub(crate) fn judge_keys(cluster: &Cluster, topology: &Topology, heard: &[bool],
         || serving != heard && down_share(topology, RF_DEFAULT, Level::Quorum, &serving) > 0.0;
 }
 
+/// Advice if dead nodes hold changes up. Without a majority of the members nothing is decided, and so no move is cancelled either.
+pub(crate) fn advice_on_dead(cluster: &Cluster, topology: &Topology, vitals: &BTreeMap<u64, Vitals>) -> Option<String> {
+    let (alive, dead): (Vec<u64>, Vec<u64>) = acceptors(topology).into_iter().partition(|node| cluster.is_alive(*node));
+    if !topology.is_founded() || alive.len() >= majority(alive.len() + dead.len()) {
+        return waits_for_dead(cluster, topology, vitals);
+    }
+    let ids: String = dead.iter().map(|node| format!(" {node}")).collect();
+    Some(format!(
+        "too few members answer to decide a change: start or reach them; if their disks are gone, see ringkv cluster plan lost{ids}"
+    ))
+}
+
 /// Advice for a move that needs a node that has died since it began.
-pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology, vitals: &BTreeMap<u64, Vitals>) -> Option<String> {
+fn waits_for_dead(cluster: &Cluster, topology: &Topology, vitals: &BTreeMap<u64, Vitals>) -> Option<String> {
     let only_copy = |vnode| Some(topology.replicas(vnode, 1)).filter(|it| it.pending.is_some()).map(|it| it.owners[0]);
     let sources =
         topology.moving().take_while(|_| cluster.ring.has_singles()).filter_map(only_copy).filter(|at| !topology.is_replaced(*at));

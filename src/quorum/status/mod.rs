@@ -60,7 +60,7 @@ fn notes(cluster: &Cluster, Facts { topology, view, minority, me, vitals, .. }: 
         notes.extend(view.outage());
     }
     notes.extend(view.namespace_outages());
-    notes.extend(health::waits_for_dead(cluster, topology, vitals));
+    notes.extend(health::advice_on_dead(cluster, topology, vitals));
     for (node, vitals) in vitals {
         let Some(upkeep) = &vitals.upkeep else { continue };
         let which = if upkeep.has_sound_cores { "some writes" } else { "writes" };

@@ -67,3 +67,19 @@ fn a_move_that_waits_for_a_group_to_return_to_a_dead_owner_says_so() {
     run.await_moves().unwrap();
     assert!(run.outcome.faults.contains_key(ADVISED));
 }
+
+#[test]
+#[ignore = "full tier"]
+fn a_move_that_has_lost_most_members_is_not_advised_to_be_cancelled() {
+    let mut run = Run::without_faults(1, None, 3, 1);
+    run.found_with(2, VNODES);
+    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
+    run.boot_with_groups();
+    run.order_join(2);
+    run.world.faults(run.nodes[2].machine, |faults| faults.sync_us = 20_000);
+    run.world.run_until(STUCK, || run.operator.known().moving().len() > 0);
+    run.bury(1);
+    run.world.run_for(Duration::from_secs(10));
+    let status = run.say("status").unwrap();
+    assert!(status.contains("ringkv cluster plan lost 2\n") && !status.contains("cluster cancel"), "{status}");
+}
