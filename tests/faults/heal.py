@@ -210,7 +210,8 @@ def with_a_conflict_policy() -> None:
     nodes = cluster(3, "--vnodes", 32)
     fill_merging(nodes)
     ruin(nodes[0])
-    nodes[0].restart().await_answers("all")
+    nodes[0].restart()
+    await_whole(nodes)
     assert refused_keys(nodes[0], MERGING, KEYS // 10) == []
 
 
@@ -221,7 +222,8 @@ def in_a_cluster_of_two() -> None:
     fill(nodes, KEYS)
     fill_merging(nodes)
     ruin(nodes[0])
-    nodes[0].restart().await_answers("all")
+    nodes[0].restart()
+    wait_for("the nodes meet", lambda: [node.tool("put", "mark", 1, "--level", "all") for node in nodes])
     nodes[0].tool("cluster", "scrub")
     wait_for("the scrub ends", lambda: "scrubbed" not in attempt(built(), "cluster", "damage", "--port", nodes[0].port).stdout)
     nodes[0].await_line("accept-loss")
