@@ -1,7 +1,7 @@
 //! Checksums and hashes: xxh3 for both. Checksums guard against rot and torn writes, not against an enemy.
 
 pub use xxhash_rust::xxh3::Xxh3Default;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 /// The checksum of a block of bytes on disk or in a peer frame.
 #[inline]
@@ -26,6 +26,13 @@ pub fn hash64_of_parts(parts: &[&[u8]]) -> u64 {
 #[inline]
 pub fn hash64_seeded(bytes: &[u8], seed: u64) -> u64 {
     xxh3_64_with_seed(bytes, seed)
+}
+
+/// `hash64_seeded` of these parts, one behind the other.
+pub fn hash64_seeded_of_parts(parts: &[&[u8]], seed: u64) -> u64 {
+    let mut hasher = Xxh3::with_seed(seed);
+    parts.iter().for_each(|part| hasher.update(part));
+    hasher.digest()
 }
 
 /// CRC16/XMODEM (polynomial 0x1021, start 0), as Redis Cluster uses for slots (cluster specification, appendix A). Eight bytes at a time:

@@ -7,6 +7,7 @@ use ringkv_cluster::liveness::pulse::{Beat, Patience, Pulse};
 use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ const NOTICE_EVERY: Duration = Duration::from_secs(10);
 const NOTICES_MAX: usize = 256;
 /// A buffer that grew for one large message is not kept for small ones.
 const SPARE_BYTES_MAX: usize = 1024 * 1024;
+/// A shared value is copied for its send in slices of this size.
+const SLICE_BYTES: usize = SPARE_BYTES_MAX / 2;
 
 /// A core of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -45,6 +48,9 @@ pub struct Link {
     /// Rises when a connection begins or ends, so that a late completion from an old connection can be ignored.
     pub(crate) life: Cell<u32>,
     pub out: RefCell<Vec<u8>>,
+    /// What leaves before `out`, each with the number of its bytes that have left. Other links may hold the same values.
+    ahead: RefCell<VecDeque<(Rc<[u8]>, usize)>>,
+    ahead_bytes: Cell<usize>,
     spare: Cell<Vec<u8>>,
     pub(crate) sending: Cell<usize>,
     /// The largest message of `write` since the link was last empty.
@@ -74,6 +80,8 @@ impl Link {
             state: Cell::new(LinkState::Idle),
             life: Cell::new(0),
             out: RefCell::default(),
+            ahead: RefCell::default(),
+            ahead_bytes: Cell::new(0),
             spare: Cell::default(),
             sending: Cell::new(0),
             largest_bytes: Cell::new(0),
@@ -99,6 +107,8 @@ impl Link {
         self.socket.take();
         self.sending.set(0);
         self.out.take();
+        self.ahead.take();
+        self.ahead_bytes.set(0);
     }
 
     pub(crate) fn flush(self: &Rc<Link>) {
@@ -106,10 +116,27 @@ impl Link {
             return;
         }
         let Some((io, socket)) = self.socket.borrow().clone() else { return };
-        let out = self.out.replace(self.spare.take());
+        let out = if self.ahead_bytes.get() == 0 { self.out.replace(self.spare.take()) } else { self.next_slice() };
         self.sending.set(out.len());
         self.feel(|pulse| pulse.sent(out.len()));
         io.send_to(&socket, out, Rc::new(Sending { link: self.clone(), life: self.life.get() }));
+    }
+
+    /// The front of `ahead`. If that is all of it, a short `out` goes along.
+    #[cold]
+    fn next_slice(&self) -> Vec<u8> {
+        let (mut slice, mut ahead, mut out) = (self.spare.take(), self.ahead.borrow_mut(), self.out.borrow_mut());
+        slice.reserve_exact(SLICE_BYTES);
+        while let Some((bytes, sent)) = ahead.front_mut().filter(|_| slice.len() < SLICE_BYTES) {
+            let end = bytes.len().min(*sent + SLICE_BYTES - slice.len());
+            slice.extend_from_slice(&bytes[std::mem::replace(sent, end)..end]);
+            ahead.pop_front_if(|(bytes, sent)| *sent == bytes.len());
+        }
+        self.ahead_bytes.update(|bytes| bytes - slice.len());
+        if ahead.is_empty() && slice.len() + out.len() <= SPARE_BYTES_MAX {
+            slice.append(&mut out);
+        }
+        slice
     }
 
     pub(crate) fn feel<T>(&self, what: impl FnOnce(&mut Pulse) -> T) -> T {
@@ -128,7 +155,7 @@ impl Link {
 
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.out.borrow().len() + self.sending.get()
+        self.out.borrow().len() + self.ahead_bytes.get() + self.sending.get()
     }
 
     /// Appends one message.
@@ -136,6 +163,24 @@ impl Link {
     pub fn write(&self, encode: impl FnOnce(&mut Vec<u8>)) {
         let before = self.bytes();
         encode(&mut self.out.borrow_mut());
+        self.note_written(before);
+    }
+
+    /// Appends one message, and shares its value instead of copying it. `encode` leaves the value out, and returns where it belongs.
+    pub fn write_around(&self, value: &Rc<[u8]>, encode: impl FnOnce(&mut Vec<u8>) -> usize) {
+        let before = self.bytes();
+        let mut out = self.out.take();
+        let at = encode(&mut out);
+        assert!(at < out.len(), "`out` is not empty while anything is ahead of it");
+        self.ahead.borrow_mut().extend([(Rc::from(&out[..at]), 0), (value.clone(), 0)]);
+        self.ahead_bytes.update(|bytes| bytes + at + value.len());
+        out.drain(..at);
+        self.out.replace(out);
+        self.note_written(before);
+    }
+
+    #[inline]
+    fn note_written(&self, before: usize) {
         self.largest_bytes.update(|largest| (self.bytes() - before).max(if before == 0 { 0 } else { largest }));
     }
 

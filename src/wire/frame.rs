@@ -172,6 +172,12 @@ impl FrameReader {
         Some((id_field(&self.partial), len))
     }
 
+    /// Forgets the `unfinished` frame. Returns how many of its bytes have yet to come. They must not be fed.
+    pub fn abandon(&mut self) -> usize {
+        let partial = std::mem::take(&mut self.partial);
+        frame_len(&partial).expect("the header has come") - partial.len()
+    }
+
     /// Nothing of a frame is waiting for its rest.
     pub fn is_at_boundary(&self) -> bool {
         self.partial.is_empty()

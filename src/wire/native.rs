@@ -179,8 +179,8 @@ pub(super) fn too_large(what: &'static str) -> WireError {
 /// Where bytes lie in `out`, until the root points at them.
 #[derive(Clone, Copy)]
 pub(super) struct Span {
-    at: usize,
-    count: usize,
+    pub(super) at: usize,
+    pub(super) count: usize,
 }
 
 /// Appends one frame.
@@ -238,7 +238,7 @@ impl<'o> Writer<'o> {
     /// A relative pointer and a count.
     #[inline]
     pub(super) fn span(&mut self, span: Span) -> &mut Self {
-        let offset = i32::try_from(self.out.len() - span.at).expect("a frame is under 2 GiB");
+        let offset = i32::try_from(self.out.len().wrapping_sub(span.at)).expect("a frame is under 2 GiB");
         self.put(&(-offset).to_le_bytes()).u32(u32::try_from(span.count).expect("a frame is under 2 GiB"))
     }
 

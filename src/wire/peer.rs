@@ -11,10 +11,10 @@
 
 use super::command::ErrorCode;
 use super::frame::{Frame, HEADER_BYTES, header};
-use super::native::{WireError, Writer, access, bad, frozen, key_of, too_large};
+use super::native::{Span, WireError, Writer, access, bad, frozen, key_of, too_large};
 use super::peer_moves::{self, MoveMessage};
 use super::peer_repair::{self, RepairMessage};
-use ringkv_base::checksum::{checksum, hash64_seeded};
+use ringkv_base::checksum::{checksum, hash64_seeded, hash64_seeded_of_parts};
 use ringkv_base::limits::{CHUNK_BYTES, CLUSTER_VERSION, KEY_BYTES_MAX, PEER_FRAME_BYTES_MAX, VALUE_BYTES_MAX, cluster_version};
 use ringkv_base::record::{Body, CollectionType, Expiry, Kind, NamespaceId, Record, Version, join};
 use ringkv_base::time::WallMs;
@@ -379,18 +379,46 @@ fn seal(mut w: Writer<'_>, kind: u16, id: u64) {
     w.finish(kind, 0, id);
 }
 
+/// Appends the frame of a `Store` without the bytes of its value. Returns where in `out` they belong.
+///
+/// # Panics
+/// If the cell has no such bytes.
+pub fn encode_around_value(out: &mut Vec<u8>, id: u64, head: Head, (place, road, cell): (&Place<'_>, Road, &Record<'_>)) -> usize {
+    let Body::Bytes(value) = cell.body else { panic!("only a value can be left out") };
+    let mut w = Writer::new(out);
+    let at = encode_store(&mut w, head, (place, road, cell), value.len());
+    let (start, body_start) = (w.start, w.start + HEADER_BYTES);
+    let header = header(out.len() - body_start + value.len() + CHECKSUM_BYTES, kind::STORE, 0, id);
+    let sum = hash64_seeded_of_parts(&[&out[body_start..at], value, &out[at..]], checksum(&header));
+    out.extend_from_slice(&sum.to_le_bytes());
+    out[start..body_start].copy_from_slice(&header);
+    at
+}
+
+/// Leaves out the last `gap` bytes of the value. Returns where they belong.
+#[inline]
+fn encode_store(w: &mut Writer<'_>, head: Head, (place, road, cell): (&Place<'_>, Road, &Record<'_>), gap: usize) -> usize {
+    let mut scratch = Vec::new();
+    let (tag, bytes) = flat(&cell.body, &mut scratch);
+    let written = &bytes[..bytes.len() - gap];
+    w.out.reserve(written.len() + place.key.len() + place.element.len() + size_of::<body::ArchivedStore>() + 32);
+    let spans = [w.bytes(&[]), w.bytes(place.key), w.bytes(place.element), Span { count: bytes.len(), ..w.bytes(written) }];
+    let gap_at = w.out.len();
+    w.u64(head.epoch).u32(head.deadline_ms).u32(place.namespace).u8(place.kind as u8).u8(road as u8);
+    w.version(Some(cell.version)).version(Some(cell.expiry.version)).u64(cell.expiry.deadline_ms).u8(tag);
+    for span in spans {
+        // Each pointer leads back over the gap.
+        w.span(Span { at: span.at.wrapping_sub(gap), ..span });
+    }
+    gap_at
+}
+
 /// The messages with bytes out of line.
 fn encode_long(w: &mut Writer<'_>, head: Head, message: &Message<'_>) -> u16 {
     let mut scratch = Vec::new();
     match message {
         Message::Store { place, road, cell } => {
-            let (tag, bytes) = flat(&cell.body, &mut scratch);
-            w.out.reserve(bytes.len() + place.key.len() + place.element.len() + size_of::<body::ArchivedStore>() + 32);
-            let free = w.bytes(&[]);
-            let (key, element, body) = (w.bytes(place.key), w.bytes(place.element), w.bytes(bytes));
-            w.u64(head.epoch).u32(head.deadline_ms).u32(place.namespace).u8(place.kind as u8).u8(*road as u8);
-            w.version(Some(cell.version)).version(Some(cell.expiry.version)).u64(cell.expiry.deadline_ms).u8(tag);
-            w.span(free).span(key).span(element).span(body);
+            encode_store(w, head, (place, *road, cell), 0);
             kind::STORE
         }
         Message::Read { place, full, now_ms } => {

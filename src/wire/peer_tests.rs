@@ -1,10 +1,10 @@
 //! Messages between nodes: the bytes are rkyv's, every message comes back, and no changed bit gets through.
 
 use super::frame::{FrameReader, HEADER_BYTES};
-use super::peer::{Digest, Head, Message, OwnedCell, body, decode, encode, examples};
+use super::peer::{Digest, Head, Message, OwnedCell, body, decode, encode, encode_around_value, examples};
 use super::peer_body::no_changed_bit_gets_through;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
-use ringkv_base::record::{Record, Version};
+use ringkv_base::record::{Body, Record, Version};
 
 const HEAD: Head = Head { epoch: 3, deadline_ms: 900 };
 
@@ -26,6 +26,19 @@ fn every_message_comes_back_and_many_lie_in_one_write() {
         back += 1;
     }
     assert_eq!(back, messages.len());
+}
+
+#[test]
+fn a_frame_is_the_same_when_its_value_is_put_in_later() {
+    let Some(Message::Store { place, road, cell }) = examples().into_iter().find(|it| matches!(it, Message::Store { .. })) else {
+        panic!("the examples have each kind");
+    };
+    for len in [0, 1, 100, 241, 70_000] {
+        let (value, mut out) = (Vec::from_iter((0..len).map(|at: u32| (at % 251) as u8)), b"earlier".to_vec());
+        let cell = Record { body: Body::Bytes(&value), ..cell };
+        let at = encode_around_value(&mut out, 42, HEAD, (&place, road, &cell));
+        assert!([&out[7..at], &value, &out[at..]].concat() == bytes(&Message::Store { place, road, cell }), "{len}");
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@ const STRETCH_MAX: u32 = 10;
 /// An answer is late after so many looks.
 const LATE_AFTER: u32 = 3;
 /// What was sent last may be large, and the answer comes behind it: a link is trusted to carry 8 MiB a second.
-const BYTES_A_LOOK: usize = 8 * 1024 * 1024 / 10;
+pub const BYTES_A_LOOK: usize = 8 * 1024 * 1024 / 10;
 
 /// A path on which no connection can be had in this time is lost.
 pub const CONNECTED_WITHIN: Duration = Duration::from_millis(250);

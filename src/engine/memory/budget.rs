@@ -1,6 +1,7 @@
 //! The memory of an engine that shares a node's budget with others (`EngineConfig::shared`). The node asks each engine for its `Load`, and
 //! then sets the size of its memtables and caches. An engine with a fixed budget only makes room for large values.
 
+use crate::store::SEALED_MAX;
 use crate::{Engine, EngineConfig};
 use ringkv_io::executor::signal::race;
 use ringkv_io::host;
@@ -83,6 +84,17 @@ impl Engine {
     /// The bytes of the cells in memtables.
     pub fn unflushed_bytes(&self) -> usize {
         self.core.mems.borrow().all().map(|table| table.live_bytes()).sum()
+    }
+
+    /// Waits until a large value and its copy for the log fit into the memtables' budget, or no flush would make room.
+    pub async fn room_for_value(&self, bytes: usize) {
+        let core = &self.core;
+        let fits = || {
+            let mems = core.mems.borrow();
+            let held_bytes: usize = mems.all().map(|table| table.bytes()).sum();
+            mems.sealed.is_empty() || held_bytes + 2 * bytes <= (SEALED_MAX + 1) * self.memtable_bytes()
+        };
+        core.progress.until(|| fits() || !core.takes_writes()).await;
     }
 
     /// The size of one memtable now.

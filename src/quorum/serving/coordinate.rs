@@ -10,13 +10,14 @@
 
 use crate::cluster::Cluster;
 use crate::regions::receive;
+use crate::serving::large::{self, LARGE_BYTES, WAIT_MAX};
 use crate::serving::replicate::AsAsked;
 use crate::serving::requests::{
     ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, HINT_BIT, Machine, NOBODY,
-    RUNNING_MAX, Requests, Running, Stored, Then, What, frame_id, request_of_frame,
+    RUNNING_MAX, Requests, Running, Shared, Stored, Then, What, frame_id, request_of_frame,
 };
 use crate::store::{Incoming, key_at};
-use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CORE_REQUESTS_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, CONNECTION_OUT_BYTES_FREE, CORE_REQUESTS_MAX};
 use ringkv_base::record::{Body, Kind, Record};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::get::{Get, GetStart};
@@ -29,7 +30,7 @@ use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::admit::WAITING_BYTES;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
-use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode};
+use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode, encode_around_value};
 use ringkv_wire::peer_moves::MoveMessage;
 use ringkv_wire::peer_repair::RepairMessage;
 use std::rc::Rc;
@@ -43,8 +44,6 @@ const TICK_MIN: Duration = Duration::from_micros(200);
 const EMPTIED_GRACE: Duration = Duration::from_millis(200);
 /// How many tasks of one core may wait in `ask_by`.
 const ASKS_MAX: usize = RUNNING_MAX;
-/// A larger put that is ended for its memory leaves no hint. That would take several copies of it.
-const HINTED_BYTES_MAX: usize = 1 << 20;
 
 impl Requests {
     pub(crate) fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
@@ -84,9 +83,11 @@ impl Requests {
             Stored::Deadline { ttl_ms, of, bytes } => (bytes, What::Deadline { ttl_ms, of }),
         };
         let element = if let Stored::Share { element, .. } = put.stored { element } else { b"" };
-        let bytes = [what.key, element, value].concat();
+        let is_shared = value.len() > CHUNK_BYTES && !matches!(stored, What::Share { .. });
+        let bytes = [what.key, element, if is_shared { b"" } else { value }].concat();
         let mut out = self.spare.take();
-        let running = cluster.turn(&mut out, |turn| what.running(Machine::Put(Put::start(turn, start)), stored, bytes, then));
+        let mut running = cluster.turn(&mut out, |turn| what.running(Machine::Put(Put::start(turn, start)), stored, bytes, then));
+        running.shared = is_shared.then(|| Box::new(Shared { value: value.into(), deferred: None }));
         self.begin(cluster, running, put.arrived, out);
     }
 
@@ -97,11 +98,8 @@ impl Requests {
         self.running.set(self.running.get() + 1);
         assert!(self.running.get() + self.free.borrow().len() == self.slots.borrow().len(), "a slot is free or has a request");
         self.carry_out(cluster, id, running, out);
-        while self.lingering.borrow().len() > if cluster.admit.owes_too_much() { 1 } else { CORE_REQUESTS_MAX / 2 } {
+        while self.lingering.borrow().len() > if cluster.admit.may_owe(0) { CORE_REQUESTS_MAX / 2 } else { 1 } {
             let Some(oldest) = self.lingering.borrow_mut().pop_front() else { break };
-            let Some(mut running) = self.take(oldest) else { continue };
-            running.may_hint = running.bytes.len() <= HINTED_BYTES_MAX;
-            self.slots.borrow_mut()[oldest.slot as usize].running = Some(running);
             self.with_put(cluster, oldest, |put, turn| put.let_go(turn));
         }
     }
@@ -131,6 +129,9 @@ impl Requests {
         }
         out.clear();
         self.spare.replace(out);
+        if running.shared.is_some() {
+            self.answer_if_due(cluster, id, &mut running);
+        }
         if running.is_over() {
             assert!(matches!(running.then, Then::Nothing), "a request is answered before it ends");
             self.running.set(self.running.get() - 1);
@@ -174,7 +175,10 @@ impl Requests {
                 self.put_event(cluster, running, out, |put, turn, from| put.on_clock(turn, from, hlc));
             }
             Effect::AskClock { to } => self.ask_clock(cluster, id, running, to, out),
-            Effect::Store { to, road } if is_here(cluster, running, to) => self.store_here(cluster, id, running, road, out),
+            Effect::Store { to, road } if is_here(cluster, running, to) => match running.shared_bytes() {
+                ..=LARGE_BYTES => self.store_here(cluster, id, running, road, out),
+                bytes => store_in_turn(cluster, (id, running.attempt()), road, bytes),
+            },
             Effect::Store { to, road } => {
                 let Some(cell) = running.cell() else { return };
                 let message = Message::Store { place: running.place(), road, cell };
@@ -195,9 +199,15 @@ impl Requests {
                     cluster.announce(ticket, version);
                 }
             }
-            Effect::Answer(outcome) => self.answer(cluster, id, running, outcome),
+            Effect::Answer(outcome) => match running.shared.as_mut().filter(|shared| must_wait(cluster, shared, outcome)) {
+                Some(shared) => {
+                    shared.deferred = Some((outcome, cluster.half_way_to(running.deadline).min(cluster.io.now().plus(WAIT_MAX))))
+                }
+                None => self.answer(cluster, id, running, outcome),
+            },
             Effect::Hint { to } => {
-                if let Some(cell) = running.cell().filter(|_| to != cluster.me && running.may_hint) {
+                // A large hint would take several copies of its value. A comparison brings that.
+                if let Some(cell) = running.cell().filter(|_| to != cluster.me && running.shared_bytes() <= LARGE_BYTES) {
                     cluster.handoff.keep(cluster, to, &running.place(), &cell);
                 }
             }
@@ -234,7 +244,12 @@ impl Requests {
         let Some(core) = cluster.ring.core_at(to, running.token) else { return false };
         let Ok(link) = cluster.link(At { node: to, core }) else { return false };
         let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
-        cluster.say(&link, frame, head, message);
+        match (&running.shared, message) {
+            (Some(shared), Message::Store { place, road, cell }) => {
+                link.write_around(&shared.value, |out| encode_around_value(out, frame, head, (place, *road, cell)));
+            }
+            _ => cluster.say(&link, frame, head, message),
+        }
         cluster.links.mark_used(&link);
         true
     }
@@ -340,6 +355,15 @@ impl Requests {
         }
     }
 
+    #[cold]
+    fn answer_if_due(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running) {
+        let is_over = running.is_over();
+        let due = running.shared.as_mut().and_then(|shared| shared.deferred.take_if(|(_, until)| is_over || cluster.io.now() >= *until));
+        if let Some((outcome, _)) = due {
+            self.answer(cluster, id, running, outcome);
+        }
+    }
+
     /// Gives the outcome to the client or to the waiting task.
     fn answer(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, outcome: Outcome) {
         self.learn_from(cluster, running);
@@ -376,7 +400,7 @@ impl Requests {
         }
         if matches!(running.machine, Machine::Put(_)) && !running.is_over() {
             self.lingering.borrow_mut().push_back(id);
-            running.owed_bytes = WAITING_BYTES + running.bytes.len();
+            running.owed_bytes = WAITING_BYTES + running.bytes.len() + running.shared_bytes();
             cluster.admit.count_owed(running.owed_bytes.cast_signed());
         }
     }
@@ -608,6 +632,29 @@ impl Requests {
             }
         }
     }
+}
+
+/// Whether a put's answer waits for its last replicas. Only its client can pay for a large value that the core has no room to owe.
+fn must_wait(cluster: &Cluster, shared: &Shared, outcome: Outcome) -> bool {
+    matches!(outcome, Outcome::Done { .. }) && shared.value.len() > LARGE_BYTES && !cluster.admit.may_owe(shared.value.len())
+}
+
+/// Stores a large value in this core's own replica, when its turn has come.
+fn store_in_turn(cluster: &Rc<Cluster>, (id, attempt): (RequestId, u32), road: Road, bytes: usize) {
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Read, async move {
+        let requests = &ours.requests;
+        let Some(turn) = large::Turn::take(&ours, bytes).await else {
+            return requests.on_local(&ours, id, attempt, &Message::Refused { why: Refusal::Overloaded });
+        };
+        let Some(mut running) = requests.take(id) else { return };
+        let mut out = requests.spare.take();
+        if running.attempt() == attempt {
+            requests.store_here(&ours, id, &mut running, road, &mut out);
+        }
+        requests.carry_out(&ours, id, running, out);
+        turn.end(&ours);
+    }));
 }
 
 /// The ceiling is to lie above what a put is stamped with.

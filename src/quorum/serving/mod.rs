@@ -1,6 +1,7 @@
 //! Requests at a consistency level: the coordinator, the replica, and the links between them.
 
 pub(crate) mod coordinate;
+mod large;
 pub(crate) mod late;
 pub(crate) mod listing;
 pub(crate) mod peers;

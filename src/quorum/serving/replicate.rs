@@ -10,6 +10,7 @@ use crate::metadata::visit::ANY_NODE;
 use crate::moves;
 use crate::repair;
 use crate::repair::forget;
+use crate::serving::large::Arrival;
 use crate::serving::late;
 use crate::store::{Incoming, PACE_MAX, held_of, key_at, refusal_of};
 use arrayvec::ArrayVec;
@@ -458,15 +459,23 @@ async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64
         return;
     }
     drop(rest);
+    let mut large = Arrival::default();
     loop {
         conn.room().await;
         if conn.closed.get() || cluster.is_closing() {
             return;
         }
-        let Ok(Some(chunk)) = cluster.io.receive_chunk(socket).await else { return };
-        let Some(written_bytes) = take_in(cluster, conn, &mut reader, from, &chunk) else { return };
+        let Some(received) = large.watch(cluster, cluster.io.receive_chunk(socket)).await else {
+            Box::pin(large.see_to(cluster, conn, &mut reader)).await;
+            continue;
+        };
+        let Ok(Some(chunk)) = received else { return };
+        let Some(written_bytes) = take_in(cluster, conn, &mut reader, from, large.wanted(&chunk)) else { return };
         reader.release();
         drop(chunk);
+        if large.is_under_way(&reader) {
+            Box::pin(large.see_to(cluster, conn, &mut reader)).await;
+        }
         if written_bytes > 0 {
             // These writes are stored already, so the next read from the link pays for them. Their coordinators pace them too.
             let turn = cluster.pace.join(written_bytes, cluster.io.now(), &cluster.engine);

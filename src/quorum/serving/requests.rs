@@ -175,8 +175,9 @@ pub(crate) struct Running {
     pub(crate) machine: Machine,
     pub(crate) namespace: NamespaceId,
     pub(crate) token: Token,
-    /// The key, and behind it a put's value.
+    /// The key, and behind it a put's value, unless that is `shared`.
     pub(crate) bytes: Vec<u8>,
+    pub(crate) shared: Option<Box<Shared>>,
     pub(crate) key_len: usize,
     pub(crate) stored: What,
     pub(crate) levels: Levels,
@@ -188,10 +189,24 @@ pub(crate) struct Running {
     pub(crate) began: (Mono, usize),
     /// What it pays while it lingers.
     pub(crate) owed_bytes: usize,
-    pub(crate) may_hint: bool,
+}
+
+/// A value of several chunks. The links send it from here.
+pub(crate) struct Shared {
+    pub value: Rc<[u8]>,
+    /// The answer that waits for the last replicas, and until when.
+    pub deferred: Option<(Outcome, Mono)>,
 }
 
 impl Running {
+    pub(crate) fn shared_bytes(&self) -> usize {
+        self.shared.as_ref().map_or(0, |shared| shared.value.len())
+    }
+
+    fn value(&self) -> &[u8] {
+        self.shared.as_ref().map_or(&self.bytes[self.key_len..], |shared| &shared.value)
+    }
+
     pub(crate) fn attempt(&self) -> u32 {
         match &self.machine {
             Machine::Put(put) => put.attempt(),
@@ -215,7 +230,8 @@ impl Running {
             Machine::Put(put) => put.next_wake(),
             Machine::Get(get) => get.next_wake(),
         };
-        wake.unwrap_or(Mono(u64::MAX))
+        let wake = wake.unwrap_or(Mono(u64::MAX));
+        self.shared.as_ref().and_then(|shared| shared.deferred).map_or(wake, |(_, until)| wake.min(until))
     }
 
     pub(crate) fn epoch(&self) -> u64 {
@@ -248,7 +264,7 @@ impl Running {
                 let version = put.version()?;
                 let deadline = |ttl_ms: u64| if ttl_ms == 0 { 0 } else { version.begun_ms().saturating_add(ttl_ms) };
                 Some(match self.stored {
-                    What::Value { ttl_ms } => Record::value(version, &self.bytes[self.key_len..]).with_deadline(deadline(ttl_ms)),
+                    What::Value { ttl_ms } => Record::value(version, self.value()).with_deadline(deadline(ttl_ms)),
                     What::Tombstone => Record::tombstone(version),
                     What::Share { element_len } => match &self.bytes[self.key_len + element_len..] {
                         [] => Record::tombstone(version),
@@ -256,7 +272,7 @@ impl Running {
                     },
                     What::Deadline { ttl_ms, of } => {
                         let expiry = Expiry { version, deadline_ms: deadline(ttl_ms) };
-                        Record { expiry, ..Record::value(of, &self.bytes[self.key_len..]) }
+                        Record { expiry, ..Record::value(of, self.value()) }
                     }
                 })
             }
@@ -347,22 +363,8 @@ impl Begin<'_> {
     #[inline(always)]
     pub(crate) fn running(&self, machine: Machine, stored: What, bytes: Vec<u8>, then: Then) -> Box<Running> {
         let &Begin { namespace, token, key, deadline, levels } = self;
-        let (key_len, (gathered, began, owed_bytes), may_hint) = (key.len(), Default::default(), true);
-        Box::new(Running {
-            machine,
-            namespace,
-            token,
-            bytes,
-            key_len,
-            stored,
-            levels,
-            deadline,
-            then,
-            gathered,
-            began,
-            owed_bytes,
-            may_hint,
-        })
+        let (key_len, (shared, gathered, began, owed_bytes)) = (key.len(), Default::default());
+        Box::new(Running { machine, namespace, token, bytes, shared, key_len, stored, levels, deadline, then, gathered, began, owed_bytes })
     }
 }
 

@@ -109,8 +109,8 @@ impl Admit {
     }
 
     #[inline]
-    pub fn owes_too_much(&self) -> bool {
-        self.owed_bytes.get() > self.quarter_bytes
+    pub fn may_owe(&self, more_bytes: usize) -> bool {
+        self.owed_bytes.get() + more_bytes <= self.quarter_bytes
     }
 
     /// The most bytes that a link to another node queues beside its largest message. It is what waiting and owed puts may take.
@@ -164,10 +164,10 @@ mod tests {
         }
         assert!(admit.account.held() == 12 << 20 && admit.begin());
         admit.count_owed(5 << 20);
-        assert!(admit.account.held() == 17 << 20 && admit.owes_too_much());
+        assert!(admit.account.held() == 17 << 20 && !admit.may_owe(0));
         admit.count_owed(-5 << 20);
         (0..admit.waiting()).for_each(|_| admit.end());
-        assert!(admit.account.held() == 0 && admit.has_room() && !admit.owes_too_much());
+        assert!(admit.account.held() == 0 && admit.has_room() && admit.may_owe(0));
     }
 
     #[test]
