@@ -245,8 +245,14 @@ impl Common {
 
     /// Answers a coordinator, remote or on this core, once the receipt is fulfilled.
     pub fn answer_peer(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, message: &Message<'_>) {
-        let mut frame = Vec::new();
         let head = Head { epoch: self.epoch.get(), deadline_ms: 0 };
+        if let Origin::Peer(conn) = &ticket.origin
+            && receipt.is_fulfilled(&self.engine)
+        {
+            encode(&mut conn.out.borrow_mut(), ticket.id, head, message);
+            return self.finish(conn, ticket.id, false);
+        }
+        let mut frame = Vec::new();
         encode(&mut frame, if matches!(ticket.origin, Origin::Local(_)) { 0 } else { ticket.id }, head, message);
         self.answer_frames_when(ticket, receipt, deadline, &frame);
     }

@@ -51,6 +51,8 @@ mod harm_tests;
 #[cfg(test)]
 mod in_use_tests;
 #[cfg(test)]
+mod large_tests;
+#[cfg(test)]
 mod link_tests;
 pub(crate) mod losses;
 mod lost_founder;

@@ -52,23 +52,32 @@ fn words_of(command: &Command<'_>) -> Result<OwnedArgs, Failure> {
 
 impl Merging {
     /// Carries out a request of a vnode that belongs to this core, in a task.
-    pub fn serve(self: &Rc<Merging>, ticket: Ticket, form: Form, body: &[u8]) {
+    pub fn serve(self: &Rc<Merging>, ticket: Ticket, request: &Request<'_>, (form, body): (Form, &[u8])) {
+        let (began, ahead, deadline) = (self.io.now(), self.admit.waiting(), self.deadline(request.deadline_ms));
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.refuses(&ticket, request, deadline)) {
+            return;
+        }
         if !self.admit.begin() {
             return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
+        let (namespace, vnode) = (request.namespace, self.vnode_asked(request));
         let (merging, body, kept) = (self.clone(), body.to_vec(), self.keep(&ticket, body.len() + ANSWER_BYTES_GUESS));
         drop(self.io.spawn(Class::Foreground, async move {
             let _kept = kept;
-            if let Err(failure) = merging.answer_request(&ticket, form, &body).await {
+            if let Err(failure) = merging.answer_request(&ticket, (form, &body), deadline).await {
                 failure.tell(&merging, &ticket);
+            }
+            if let Some(cluster) = &merging.cluster {
+                let roster = cluster.ring.roster(namespace, merging.first_token(vnode));
+                cluster.learn(&cluster.requests.reading, (began, ahead), deadline, roster.nodes());
             }
             merging.admit.end();
         }));
     }
 
-    async fn answer_request(&self, ticket: &Ticket, form: Form, body: &[u8]) -> Result<(), Failure> {
+    async fn answer_request(&self, ticket: &Ticket, (form, body): (Form, &[u8]), deadline: Mono) -> Result<(), Failure> {
         let mut request = decode_request(form, body).expect("decoded once before");
-        let (deadline, mut listed) = (self.deadline(request.deadline_ms), self.under_way.list(request.namespace));
+        let mut listed = self.under_way.list(request.namespace);
         let (frames, _reservation) = loop {
             request.namespace = listed.await_turn(self).await;
             match self.frames_for(&request, ticket.id, deadline).await {

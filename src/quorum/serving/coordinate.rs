@@ -343,16 +343,10 @@ impl Requests {
         }
     }
 
-    /// Tells the gate how long a request has taken. One that has waited in vain for a silent replica has delayed no other.
     #[inline]
     fn learn_from(&self, cluster: &Cluster, running: &Running) {
-        let (now, (began, ahead)) = (cluster.io.now(), running.began);
-        let admission = if running.is_write() { &self.writing } else { &self.reading };
         self.writes.update(|writes| writes - usize::from(running.is_write()));
-        let is_silent = |node: &u64| *node != cluster.me && cluster.detector.borrow().is_silent_since(*node, began);
-        if now < running.deadline || !running.nodes().iter().any(is_silent) {
-            admission.borrow_mut().on_end(now, now.since(began), ahead, now >= running.deadline);
-        }
+        cluster.learn(if running.is_write() { &self.writing } else { &self.reading }, running.began, running.deadline, running.nodes());
     }
 
     #[cold]

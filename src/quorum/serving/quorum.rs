@@ -8,7 +8,7 @@ use crate::serving::requests::{AsRead, Begin, BeginPut, Detail, OnBehalf, Stored
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
-use ringkv_cluster::coordinator::admission::{self, is_in_time};
+use ringkv_cluster::coordinator::admission::{self, Admission, is_in_time};
 use ringkv_cluster::coordinator::{Levels, Outcome};
 use ringkv_cluster::quorum::Level;
 use ringkv_engine::EngineError;
@@ -26,6 +26,7 @@ use ringkv_wire::command::{Command, Delete, ErrorCode, LevelsAsked, Put, PutItem
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, decode_request, encode_request};
 use ringkv_wire::peer::{OwnedCell, Refusal};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -78,6 +79,16 @@ impl Cluster {
         };
         self.fail(ticket, ErrorCode::Overloaded, why);
         true
+    }
+
+    /// Tells the gate how long a request to these replicas has taken. One that has waited in vain for a silent replica has delayed no other.
+    #[inline]
+    pub(crate) fn learn(&self, gate: &RefCell<Admission>, (began, ahead): (Mono, usize), deadline: Mono, replicas: &[u64]) {
+        let now = self.io.now();
+        let is_silent = |node: &u64| *node != self.me && self.detector.borrow().is_silent_since(*node, began);
+        if now < deadline || !replicas.iter().any(is_silent) {
+            gate.borrow_mut().on_end(now, now.since(began), ahead, now >= deadline);
+        }
     }
 
     /// How long a request would take. A stamp stands for its put, too. The put was admitted with it, so only other writes hold that up.

@@ -63,7 +63,7 @@ impl Cluster {
         })
     }
 
-    pub(crate) fn half_way_to(&self, deadline: Mono) -> Mono {
+    pub fn half_way_to(&self, deadline: Mono) -> Mono {
         self.io.now().plus(deadline.since(self.io.now()) / 2)
     }
 }

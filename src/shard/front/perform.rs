@@ -10,7 +10,7 @@ use ringkv_base::limits::{
 };
 use ringkv_base::record::{Body, Record, token_of, vnode_of};
 use ringkv_base::time::Mono;
-use ringkv_cluster::coordinator::Levels;
+use ringkv_cluster::coordinator::{Levels, Outcome};
 use ringkv_cluster::topology::settings::Work;
 use ringkv_cluster::topology::words::{self, Words};
 use ringkv_engine::{KeyRef, Seq, Value as Found, store::scan as store_scan};
@@ -453,7 +453,10 @@ impl Task<'_> {
     async fn multi_put(&self, put: &MultiPut<'_>) -> Result<(), Trouble> {
         let shard = self.shard;
         if let Some(cluster) = &shard.cluster {
-            self.turn_comes().await;
+            // In a long line each request would come to its turn just before its deadline, and store a few items in vain (O2).
+            if let Some(turn) = &self.turn {
+                within(&cluster.io, cluster.half_way_to(self.deadline), turn.come()).await.ok_or(Outcome::Overloaded)?;
+            }
             let version = match put.write.version {
                 Some(version) => version,
                 None => cluster.quorum_stamp(self.request, &Vec::from_iter(put.items.iter().map(|item| item.key)), self.deadline).await?,

@@ -246,7 +246,7 @@ impl Shard {
 
     fn run_here(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, token: Token, form: Form, body: &[u8]) {
         if self.common.is_merging(request.namespace) {
-            return self.merging.serve(ticket, form, body);
+            return self.merging.serve(ticket, request, (form, body));
         }
         if let Some(cluster) = &self.cluster
             && request.command.row().has_keys
