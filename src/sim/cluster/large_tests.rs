@@ -5,9 +5,10 @@ use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::{Run, STUCK, address};
 use ringkv_client::{Answer, ClientError};
 use ringkv_io::executor::signal::all;
+use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::memory::ledger::HeapLedger;
 use ringkv_io::sim::Faults;
-use ringkv_io::{Class, Io, SocketAddr, Wakers};
+use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, Put, WriteOptions};
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ async fn put(io: Io, node: SocketAddr, client: u8, times: usize) -> Result<Resul
     Ok(Ok(()))
 }
 
-fn check_copy(run: &Run, node: usize, client: u8) -> Result<(), String> {
+fn check_copy(run: &mut Run, node: usize, client: u8) -> Result<(), String> {
     let node = address(run.nodes[node].machine);
     run.converse("reading", move |io| async move {
         let mut quiet = Quiet::open(io, node).await?;
@@ -54,7 +55,7 @@ fn check_copy(run: &Run, node: usize, client: u8) -> Result<(), String> {
 #[test]
 #[ignore = "full tier"]
 fn a_node_holds_a_few_copies_however_many_clients_put_and_each_replica_gets_each_value() -> Result<(), String> {
-    let run = started();
+    let mut run = started();
     let (nodes, heap) = (Vec::from_iter(run.nodes[..3].iter().map(|node| node.machine)), HeapLedger::open());
     let clients = Vec::from_iter((0..9).zip(nodes.iter().cycle().map(|machine| address(*machine))));
     let puts = |io: Io| async move { Ok(all(clients.into_iter().map(|(client, node)| put(io.clone(), node, client, 2)).collect()).await) };
@@ -63,13 +64,13 @@ fn a_node_holds_a_few_copies_however_many_clients_put_and_each_replica_gets_each
     }
     let copies = Vec::from_iter(nodes.iter().map(|machine| heap.of(machine.0).peak_bytes / VALUE_BYTES));
     assert!(copies.iter().all(|copies| (3..=9).contains(copies)), "{copies:?}");
-    (0..9).try_for_each(|client| (0..3).try_for_each(|node| check_copy(&run, node, client)))
+    (0..9).try_for_each(|client| (0..3).try_for_each(|node| check_copy(&mut run, node, client)))
 }
 
 #[test]
 #[ignore = "full tier"]
 fn a_node_that_freezes_in_the_middle_of_a_value_keeps_no_other_from_its_replicas() -> Result<(), String> {
-    let run = started();
+    let mut run = started();
     let ([first, second, frozen], heap) = ([0, 1, 2].map(|node| run.nodes[node].machine), HeapLedger::open());
     let io = run.world.spawn_core(run.world.add_machine(Faults::default()), 0, &Wakers::new(1));
     drop(io.spawn(Class::Foreground, put(io.clone(), address(frozen), 2, 1)));
@@ -79,5 +80,5 @@ fn a_node_that_freezes_in_the_middle_of_a_value_keeps_no_other_from_its_replicas
     // The rest of the refused value is skipped, so the links go on.
     run.world.run_for(Duration::from_secs(15));
     run.converse("writing", move |io| put(io, address(frozen), 1, 1))?.map_err(|error| error.to_string())?;
-    check_copy(&run, 1, 0).and(check_copy(&run, 1, 1))
+    check_copy(&mut run, 1, 0).and(check_copy(&mut run, 1, 1))
 }
