@@ -252,6 +252,7 @@ impl Replica {
             has_leader: group.leader().is_some(),
             settled_epoch: if group.is_settled() { group.members().epoch } else { 0 },
             is_in_doubt: self.is_in_doubt(),
+            is_damaged: self.engine().has_lost_ranges(),
             disk: self.disk(),
         }
     }

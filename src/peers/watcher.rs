@@ -503,9 +503,14 @@ impl LeaderWatcher {
         }
         let missing = listed(placement.holders().into_iter().filter(|node| self.is_missing(*node)));
         let stuck = listed(placement.holders().into_iter().filter(|node| self.is_stuck(*node)));
+        let is_damaged = |node: &u64| matches!(self.said_by(*node), Some(Ok(Status { is_damaged: true, .. })));
+        let damaged = listed(placement.holders().into_iter().filter(is_damaged));
         match () {
             () if self.is_unfounded() => "the databases begin when all nodes run".to_owned(),
             () if !stuck.is_empty() => format!("the databases need a majority whose disks answer; the disk hangs at {stuck}"),
+            () if !damaged.is_empty() && self.has_voters(&placement) => {
+                format!("the databases have no leader, and their tables are damaged at {damaged}; see ringkv cluster damage")
+            }
             () if missing.is_empty() => "the databases have no leader that this node reaches".to_owned(),
             () if self.has_voters(&placement) => format!("the databases have no leader yet; no answer from {missing}"),
             () if placement.most_owners(|node| !self.is_missing(node)) => {

@@ -74,6 +74,11 @@ impl NodeInfo {
         vitals(&self.plan, io.read_clock(), io.host_wall_ms())
     }
 
+    /// Names the cores and replicas that have stopped, with the causes.
+    pub fn why_stopped(&self) -> Option<String> {
+        self.plan.registry.trouble()
+    }
+
     pub fn all_vitals(&self, io: &Io) -> BTreeMap<u64, Vitals> {
         crate::health::all_vitals(&self.plan, io.read_clock(), io.host_wall_ms())
     }

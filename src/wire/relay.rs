@@ -176,6 +176,8 @@ pub struct Status {
     pub settled_epoch: u64,
     /// It was killed under `interval`, and votes only once a leader or all other replicas have answered it.
     pub is_in_doubt: bool,
+    /// Its tables have lost keys, so it leads only if no other replica can.
+    pub is_damaged: bool,
     pub disk: Disk,
 }
 
@@ -186,15 +188,15 @@ impl Status {
 
     pub fn put(&self, out: &mut Vec<u8>) {
         [self.epoch, self.term, self.last.0, self.last.1, self.settled_epoch].into_iter().for_each(|number| put_varint(out, number));
-        put_flags(out, &[self.serves, self.has_leader, self.is_in_doubt]);
+        put_flags(out, &[self.serves, self.has_leader, self.is_in_doubt, self.is_damaged]);
         out.push(self.disk as u8);
     }
 
     pub fn read(body: &[u8]) -> Result<Status, Malformed> {
         let mut reader = Reader::new(body);
         let (epoch, term, last) = (reader.varint()?, reader.varint()?, (reader.varint()?, reader.varint()?));
-        let (settled_epoch, [serves, has_leader, is_in_doubt]) = (reader.varint()?, read_flags(&mut reader)?);
-        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch, is_in_doubt, disk: Disk::of_byte(reader.u8()?) })
+        let (settled_epoch, [serves, has_leader, is_in_doubt, is_damaged]) = (reader.varint()?, read_flags(&mut reader)?);
+        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch, is_in_doubt, is_damaged, disk: Disk::of_byte(reader.u8()?) })
     }
 }
 

@@ -27,8 +27,10 @@ pub fn at_this_node(common: &Common, word: CareWord, who: &str) -> String {
             format!("{who} gives up what no replica is sure to have: such keys may be missing or old, and deleted ones may be back")
         }
         CareWord::Damage => {
-            let sound = (!upkeep.is_damaged()).then(|| format!("{who} knows of no damage"));
-            Vec::from_iter(upkeep.notes(who).chain(sound)).join("\n")
+            // A damaged log or manifest stops its replica, which then has no tables to report on.
+            let stopped = common.node.why_stopped().map(|why| format!("{who}: {why}"));
+            let sound = (!upkeep.is_damaged() && stopped.is_none()).then(|| format!("{who} knows of no damage"));
+            Vec::from_iter(upkeep.notes(who).chain(stopped).chain(sound)).join("\n")
         }
     }
 }

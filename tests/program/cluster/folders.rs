@@ -239,6 +239,8 @@ fn a_replica_whose_tables_alone_are_set_back_stops() {
     cluster.restart(1);
     assert!(becomes(PATIENCE, || cluster.node(1).said().contains("they are older than its log")), "{}", cluster.said());
     answers(cluster.node(1), &[("get mark", "2")]);
+    let said = cluster.node(0).run(&["cluster", "damage"]).out;
+    assert!(said.contains("node 2: the replica of the databases has stopped") && !said.contains("node 2 knows of no"), "{said}");
     // Its cores still serve the quorum namespaces, and the status knows that.
     let mut client = cluster.client(0, Level::Quorum);
     (0..50u32).for_each(|key| _ = client.put(&key.to_le_bytes(), b"value").expect("a put"));
