@@ -12,7 +12,7 @@ import random
 import threading
 from pathlib import Path
 
-from tests.harness.nodes import Node, await_whole, cluster
+from tests.harness.nodes import Node, await_whole, cluster, leader_of
 from tests.harness.processes import attempt, built, options, run_test, scope, wait_for, workers
 from tests.ringkv_client import Client, Error
 
@@ -186,6 +186,31 @@ def a_database_alone() -> None:
     scrub([node])
 
 
+@scope()
+def at_the_leader() -> None:
+    """The next leader answers the commands and the backup that have met the damage."""
+    nodes, values = cluster(3, "--vnodes", 32), [value_of(number).hex() for number in range(KEYS)]
+    nodes[0].redis().pipeline([f"set key{number} {value}" for number, value in enumerate(values)])
+    await_whole(nodes)
+    flush(nodes)
+    for is_backup in (False, True):
+        # Their caches are empty afterwards.
+        for node in nodes:
+            node.stop()
+            node.restart()
+            await_whole(nodes)
+        leader = leader_of(nodes)
+        assert flip(largest(tables_of(leader, "databases/*/tables/*")), 0.5)
+        if is_backup:
+            leader.tool("backup", leader.data / "backup")
+        else:
+            redis = leader.redis()
+            assert all(redis.call(f"get key{number}") == value.encode() for number, value in enumerate(values))
+        assert "checksum" in leader.said()
+        scrub(nodes)
+        await_whole(nodes)
+
+
 def fill_merging(nodes: list[Node]) -> None:
     """Like `fill`, with a tenth of the keys, in a namespace with a conflict policy."""
     client = nodes[0].client()
@@ -236,6 +261,7 @@ def in_a_cluster_of_two() -> None:
 
 def test(_: argparse.Namespace) -> None:
     in_a_cluster()
+    at_the_leader()
     with_a_conflict_policy()
     in_a_cluster_of_two()
     alone()

@@ -12,7 +12,11 @@ use crate::{Engine, EngineError, KeyRef};
 use ringkv_base::record::{Body, NamespaceId, Record, vnode_of};
 use ringkv_io::Boxed;
 use ringkv_io::executor::signal::Signal;
+use std::time::Duration;
 
+/// A leader first rewrites the damaged table, to learn what it has lost. That may find no room.
+const SUCCESSOR_WAIT_MAX: Duration = Duration::from_secs(5);
+const SUCCESSOR_LOOK_EVERY: Duration = Duration::from_millis(20);
 const NO_OTHER_COPY: &str = "this node has no other copy, and refuses those keys; ringkv cluster accept-loss serves what is left of them";
 
 impl Core {
@@ -80,6 +84,19 @@ impl Engine {
     /// Whether `set_obstacle` has named one.
     pub fn has_obstacle(&self) -> bool {
         self.core.damage.seat.as_ref().is_some_and(|seat| seat.with(|row| row.obstacle.is_some()))
+    }
+
+    /// For a leader whose read has failed. If it has lost keys it hands over, which ends the caller's task, and its successor gets the
+    /// request. So this returns only if nobody takes over. It returns true if the damage has ended, and the read can be tried again.
+    pub fn await_successor<'a>(&'a self, error: &'a EngineError) -> Boxed<'a, bool> {
+        Box::pin(async move {
+            let (io, is_open) = (&self.core.io, || self.has_damage() && !self.has_obstacle());
+            let (waits, until) = (error.is_damage() && self.has_journal() && is_open(), io.now().plus(SUCCESSOR_WAIT_MAX));
+            while waits && is_open() && io.now() < until {
+                io.sleep(SUCCESSOR_LOOK_EVERY).await;
+            }
+            waits && !self.has_damage()
+        })
     }
 
     /// Whether the operator has said `Care::accept_loss` since the last call.

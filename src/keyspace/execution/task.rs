@@ -8,6 +8,7 @@ use crate::execution::run::{Attempt, Barred, LOADS_MAX, Retry, RunError};
 use crate::execution::view::Guard;
 use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
+use ringkv_io::Boxed;
 use std::rc::Rc;
 
 /// Commands that want to run in one part of a database.
@@ -87,15 +88,35 @@ impl DatabasePart {
             let retry = match (loads <= rules.loads_max).then(|| task.try_now(running, loads.into())) {
                 None | Some(Err(RunError::Retry(Retry::Yield))) => break,
                 Some(Err(RunError::Retry(retry))) if retry.is_wait() => retry,
+                Some(Err(RunError::Failed(error))) => return Err(self.failure(error).await),
                 Some(tried) => return end_of(tried),
             };
             if matches!(retry, Retry::Machine) {
                 task.before_wait();
             }
-            loads = loads.saturating_add(Box::pin(running.prepare(self, retry)).await? as u16);
+            match Box::pin(running.prepare(self, retry)).await {
+                Ok(count) => loads = loads.saturating_add(count as u16),
+                Err(error) => {
+                    attempt = None;
+                    if !self.engine().await_successor(&error).await {
+                        return Err(error);
+                    }
+                }
+            }
         }
         drop(attempt);
-        end_of(Box::pin(task.run_long()).await)
+        match Box::pin(task.run_long()).await {
+            Err(RunError::Failed(error)) => Err(self.failure(error).await),
+            tried => end_of(tried),
+        }
+    }
+
+    /// The error of a task that cannot be tried again here. After damage, the next leader may get the commands instead.
+    fn failure(&self, error: EngineError) -> Boxed<'_, EngineError> {
+        Box::pin(async move {
+            self.engine().await_successor(&error).await;
+            error
+        })
     }
 
     async fn wait_for_turn(&self, rules: Rules) -> Result<(), EngineError> {

@@ -167,9 +167,22 @@ impl FrozenDatabase<'_> {
         read: impl FnOnce(&mut Db<'_>, &Yielder<'_>) -> Result<T, CommandError> + 'static,
         go_on: impl AsyncFn() -> bool,
     ) -> Result<T, CommandError> {
-        let failed = |error: EngineError| CommandError::from(storage_error(&error));
-        let (rows, _) = self.database.rows_of_changes(Some(self.frozen)).await.map_err(failed)?;
-        let changes = self.database.by_part(&rows).await.map_err(failed)?;
+        match self.read_stored(read, go_on).await {
+            Ok(done) => done,
+            Err(error) => {
+                self.database.engine.await_successor(&error).await;
+                Err(storage_error(&error).into())
+            }
+        }
+    }
+
+    async fn read_stored<T: 'static>(
+        &self,
+        read: impl FnOnce(&mut Db<'_>, &Yielder<'_>) -> Result<T, CommandError> + 'static,
+        go_on: impl AsyncFn() -> bool,
+    ) -> Result<Result<T, CommandError>, EngineError> {
+        let (rows, _) = self.database.rows_of_changes(Some(self.frozen)).await?;
+        let changes = self.database.by_part(&rows).await?;
         let (loaded, now_ms, io) = (Rc::<RefCell<Loaded>>::default(), self.now_ms, self.database.io);
         let shown = loaded.clone();
         let running = CommandCoroutine::begin(move |yielder| {
@@ -177,18 +190,18 @@ impl FrozenDatabase<'_> {
             let done = read(&mut Db::new(&mut view, &mut Writes::new(false, 0), &mut Prng::new(0), now_ms), yielder);
             if view.is_declined { Err(CommandError::Retry) } else { done }
         });
-        let mut running = running.map_err(|error| failed(error.into()))?;
+        let mut running = running?;
         while go_on().await {
             match running.resume() {
-                CoroutineResult::Yield(Want::Load(missing)) => self.load(missing, &changes, &loaded).await.map_err(failed)?,
+                CoroutineResult::Yield(Want::Load(missing)) => self.load(missing, &changes, &loaded).await?,
                 CoroutineResult::Yield(_) => {}
-                CoroutineResult::Return(finished) => return finished,
+                CoroutineResult::Return(finished) => return Ok(finished),
             }
             if io.slice_is_over() {
                 io.yield_now().await;
             }
         }
-        Err("ERR the reader was stopped".into())
+        Ok(Err("ERR the reader was stopped".into()))
     }
 
     /// Loads the first missing key, and more while memory allows. The reader asks again for the rest.
