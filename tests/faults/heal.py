@@ -193,7 +193,7 @@ def at_the_leader() -> None:
     nodes[0].redis().pipeline([f"set key{number} {value}" for number, value in enumerate(values)])
     await_whole(nodes)
     flush(nodes)
-    for is_backup in (False, True):
+    for reader in ("get", "scan", "backup"):
         # Their caches are empty afterwards.
         for node in nodes:
             node.stop()
@@ -201,8 +201,10 @@ def at_the_leader() -> None:
             await_whole(nodes)
         leader = leader_of(nodes)
         assert flip(largest(tables_of(leader, "databases/*/tables/*")), 0.5)
-        if is_backup:
+        if reader == "backup":
             leader.tool("backup", leader.data / "backup")
+        elif reader == "scan":
+            assert len(leader.tool("scan", "--database", 0).split()) == KEYS
         else:
             redis = leader.redis()
             assert all(redis.call(f"get key{number}") == value.encode() for number, value in enumerate(values))
