@@ -189,6 +189,17 @@ impl Locks {
         self.holders.keys().copied().collect()
     }
 
+    /// Whether a lock of one of these owners is in the way of a claim. Of a shared lock, only the oldest holder counts.
+    pub fn is_barred_by(&self, owners: &BTreeSet<Owner>, claim: &Claim) -> bool {
+        let bars = |owner: &Owner, mode: Mode| mode.conflicts(claim.mode) && owners.contains(owner);
+        let overlaps = |range: &Range<u64>| {
+            claim.places.iter().any(|place| range.contains(place))
+                || claim.range.as_ref().is_some_and(|claimed| claimed.start < range.end && range.start < claimed.end)
+        };
+        claim.places.iter().filter_map(|place| self.places.get(place)).any(|lock| bars(&lock.oldest, lock.mode))
+            || self.ranges.iter().any(|lock| bars(&lock.owner, lock.mode) && overlaps(&lock.range))
+    }
+
     pub fn is_holder(&self, owner: Owner) -> bool {
         self.holders.contains_key(&owner)
     }

@@ -109,8 +109,9 @@ impl Crossing {
 
     /// Some owners keep their locks for long. See `Turns::stall`.
     pub(super) fn stall_visits(&self, is_stuck: impl Fn(&Owner) -> bool, why: &str) {
-        let parts: BTreeSet<Part> = self.visits.borrow().keys().filter(|(owner, _)| is_stuck(owner)).map(|(_, part)| *part).collect();
-        parts.into_iter().for_each(|part| self.databases.part(part).turns.stall(why));
+        let (owners, parts): (BTreeSet<Owner>, BTreeSet<Part>) =
+            self.visits.borrow().keys().filter(|(owner, _)| is_stuck(owner)).copied().unzip();
+        parts.into_iter().for_each(|part| self.databases.part(part).turns.stall(owners.clone(), why));
     }
 
     /// The locks of a core's commands stay until the next start, so nobody may wait for them.

@@ -29,12 +29,21 @@ pub struct Turns {
     last_number: Cell<u64>,
     /// Set if some locks stay until the next start, because a log has failed.
     failure: OnceCell<String>,
-    /// How often `stall` was called, and its last reason.
-    stalls: RefCell<(u64, String)>,
+    stalls: RefCell<Stalls>,
     /// Wakes the claims in `locks`.
     changed: Signal,
     /// The commands that wait for `admits`.
     pub(crate) admission: WaitQueue,
+}
+
+/// What `Turns::stall` was told.
+#[derive(Default)]
+struct Stalls {
+    count: u64,
+    why: String,
+    /// The owners of the last call, and those of them that the call before it named too.
+    named: BTreeSet<Owner>,
+    stuck: BTreeSet<Owner>,
 }
 
 /// The claim of a command that works on all keys. Commands without locks are kept out by `admits`.
@@ -161,9 +170,9 @@ impl Turns {
     }
 
     /// Called again and again while a group without a majority holds locks. A command that waits through two calls gets an error. Those
-    /// that wait for other locks do not wait so long.
-    pub(crate) fn stall(&self, why: &str) {
-        self.stalls.replace_with(|(count, _)| (*count + 1, why.to_owned()));
+    /// that wait for other locks do not wait so long. Later commands that meet these owners fail at once, or a pipeline's waits would add up.
+    pub(crate) fn stall(&self, named: BTreeSet<Owner>, why: &str) {
+        self.stalls.replace_with(|last| Stalls { count: last.count + 1, why: why.to_owned(), stuck: &last.named & &named, named });
         self.changed.raise();
     }
 
@@ -202,7 +211,7 @@ impl Held {
     /// It would have to wait, and a log has failed or a group has no majority.
     pub(crate) async fn acquire(&self, claim: &Claim, is_patient: bool) -> Result<Verdict, EngineError> {
         let turns = &self.turns;
-        let stalls = turns.stalls.borrow().0;
+        let stalls = turns.stalls.borrow().count;
         loop {
             let verdict = turns.locks.borrow_mut().acquire(self.owner, claim, is_patient);
             if verdict != Verdict::Wait {
@@ -212,8 +221,10 @@ impl Held {
             if let Some(why) = turns.failure.get() {
                 return Err(EngineError::Stopped(why.clone()));
             }
-            if turns.stalls.borrow().0 >= stalls + 2 {
-                return Err(EngineError::Stopped(turns.stalls.borrow().1.clone()));
+            if let Stalls { count, why, stuck, .. } = &*turns.stalls.borrow()
+                && (*count >= stalls + 2 || !stuck.is_empty() && turns.locks.borrow().is_barred_by(stuck, claim))
+            {
+                return Err(EngineError::Stopped(why.clone()));
             }
             turns.changed.wait().await;
         }
@@ -266,6 +277,25 @@ mod tests {
         assert!(!turns.admits(false), "it was taken before");
         drop(alone);
         assert!(turns.admits(true));
+    }
+
+    #[test]
+    fn only_the_first_command_waits_for_the_lock_of_a_group_that_is_down() {
+        let (turns, context) = (Rc::new(Turns::new(1)), &mut Context::from_waker(Waker::noop()));
+        let [(stuck, _stuck), _sound] = [7, 8].map(|place| {
+            let (owner, claim) = (turns.owner(1), Claim { mode: Mode::Exclusive, places: vec![place], range: None, stops_local: true });
+            let held = turns.holder(owner);
+            assert!(pin!(held.acquire(&claim, true)).poll(context).is_ready());
+            (owner, held)
+        });
+        let mut first = pin!(turns.wait_for_place(7, false, 2));
+        for _ in 0..2 {
+            assert!(first.as_mut().poll(context).is_pending());
+            turns.stall([stuck].into(), "down");
+        }
+        assert!(matches!(first.poll(context), Poll::Ready(Err(_))));
+        assert!(matches!(pin!(turns.wait_for_place(7, false, 3)).poll(context), Poll::Ready(Err(_))));
+        assert!(pin!(turns.wait_for_place(8, false, 3)).poll(context).is_pending());
     }
 
     #[test]
