@@ -193,7 +193,7 @@ def at_the_leader() -> None:
     nodes[0].redis().pipeline([f"set key{number} {value}" for number, value in enumerate(values)])
     await_whole(nodes)
     flush(nodes)
-    for reader in ("get", "scan", "backup"):
+    for reader in ("get", "copy", "scan", "backup"):
         # Their caches are empty afterwards.
         for node in nodes:
             node.stop()
@@ -205,6 +205,9 @@ def at_the_leader() -> None:
             leader.tool("backup", leader.data / "backup")
         elif reader == "scan":
             assert len(leader.tool("scan", "--database", 0).split()) == KEYS
+        elif reader == "copy":
+            assert set(leader.redis().pipeline([f"copy key{number} key{number} db 1" for number in range(KEYS)])) == {1}
+            leader.tool("call", "--database", 1, "flushdb")
         else:
             redis = leader.redis()
             assert all(redis.call(f"get key{number}") == value.encode() for number, value in enumerate(values))

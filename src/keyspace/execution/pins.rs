@@ -110,6 +110,22 @@ pub(crate) struct Large {
 }
 
 impl DatabasePart {
+    /// Reads for a command. If that meets damage, the next leader gets the command instead: see `Engine::await_successor`.
+    ///
+    /// # Errors
+    /// Of the disk, or damage that no other replica makes up for.
+    pub(crate) async fn read_or_hand_over<T, F: Future<Output = Result<T, EngineError>>>(
+        &self,
+        read: impl Fn() -> F,
+    ) -> Result<T, EngineError> {
+        loop {
+            match read().await {
+                Err(error) if self.engine().await_successor(&error).await => {}
+                read => return read,
+            }
+        }
+    }
+
     /// Loads keys together, but for long strings: those come back, with their length.
     ///
     /// # Errors
@@ -121,12 +137,12 @@ impl DatabasePart {
                 if let Some(mut value) = self.kept_part(space, &key) {
                     if space == Space::Keys {
                         // Only the cell has the version that clients see.
-                        let stored = self.engine().read(self.key(space, &key)).await?;
+                        let stored = self.read_or_hand_over(|| self.engine().read(self.key(space, &key))).await?;
                         value.version = stored.cell().map_or(Version::ZERO, |cell| cell.version);
                     }
                     return Ok(Ok(Pin { space, value, key, touched }));
                 }
-                let head = self.engine().read(self.key(space, &key)).await?;
+                let head = self.read_or_hand_over(|| self.engine().read(self.key(space, &key))).await?;
                 Ok::<_, EngineError>(match head.cell().map(|cell| cell.body) {
                     Some(Body::Chunked { len }) => Err(Large { space, key, len: len as usize }),
                     _ => Ok(Pin { space, value: own(head.cell().as_ref(), Receipt::of(head.settled)), key, touched }),
@@ -149,7 +165,7 @@ impl DatabasePart {
     /// Of the disk.
     pub(crate) async fn load_large(&self, Large { space, key, .. }: Large) -> Result<Pin, EngineError> {
         let touched = self.watchers.watch(space, &key);
-        let mut whole = self.engine().read_whole(self.key(space, &key)).await?;
+        let mut whole = self.read_or_hand_over(|| self.engine().read_whole(self.key(space, &key))).await?;
         let (chunks, head) = (whole.take_chunks(), own(whole.cell().as_ref(), Receipt::of(whole.settled())));
         Ok(Pin { space, value: Owned { new: chunks.map_or(head.new, New::String), ..head }, key, touched })
     }

@@ -72,8 +72,7 @@ impl DatabasePart {
     /// Nothing was committed.
     pub async fn run_task<T: Task>(self: &Rc<DatabasePart>, task: &mut T, rules: Rules) -> Result<Ended<T::Done>, EngineError> {
         let (mut attempt, mut loads) = (None, 0_u16);
-        // Each connection has room for this future, so what is rare is boxed.
-        let failure = loop {
+        loop {
             // Another client may have locked the database while this task waited for the disk.
             if !rules.is_alone && !self.turns.admits(rules.writes) {
                 attempt = None;
@@ -86,38 +85,17 @@ impl DatabasePart {
             let running = attempt.get_or_insert_with(|| Attempt::new(self));
             running.set_guard(rules.guard, &self.shared);
             let retry = match (loads <= rules.loads_max).then(|| task.try_now(running, loads.into())) {
-                None | Some(Err(RunError::Retry(Retry::Yield))) => break None,
+                None | Some(Err(RunError::Retry(Retry::Yield))) => break,
                 Some(Err(RunError::Retry(retry))) if retry.is_wait() => retry,
-                Some(Err(RunError::Failed(error))) if error.is_damage() => break Some(Box::new(error)),
                 Some(tried) => return end_of(tried),
             };
             if matches!(retry, Retry::Machine) {
                 task.before_wait();
             }
-            loads = loads.saturating_add(Box::pin(self.prepare(running, retry)).await? as u16);
-        };
+            loads = loads.saturating_add(Box::pin(running.prepare(self, retry)).await? as u16);
+        }
         drop(attempt);
-        Box::pin(self.finish(task, failure)).await
-    }
-
-    /// Like `Attempt::prepare`. After damage, the next leader may get the commands instead.
-    async fn prepare(self: &Rc<DatabasePart>, attempt: &mut Attempt, retry: Retry) -> Result<usize, EngineError> {
-        match attempt.prepare(self, retry).await {
-            Err(error) if self.engine().await_successor(&error).await => Ok(1),
-            prepared => prepared,
-        }
-    }
-
-    /// Runs a task as a long command, unless it has failed.
-    async fn finish<T: Task>(&self, task: &mut T, failure: Option<Box<EngineError>>) -> Result<Ended<T::Done>, EngineError> {
-        let ended = match failure {
-            Some(error) => Err(*error),
-            None => end_of(task.run_long().await),
-        };
-        if let Err(error) = &ended {
-            self.engine().await_successor(error).await;
-        }
-        ended
+        end_of(Box::pin(task.run_long()).await)
     }
 
     async fn wait_for_turn(&self, rules: Rules) -> Result<(), EngineError> {

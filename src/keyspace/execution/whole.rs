@@ -56,12 +56,7 @@ impl DatabasePart {
         if !self.has_storage() {
             return Ok((Vec::new(), None));
         }
-        loop {
-            match self.engine().scan_heads(self.namespace(space), self.vnode, from, limit, now_ms).await {
-                Err(error) if self.engine().await_successor(&error).await => {}
-                page => return page,
-            }
-        }
+        self.read_or_hand_over(|| self.engine().scan_heads(self.namespace(space), self.vnode, from, limit, now_ms)).await
     }
 
     /// Whether a look at all keys needs locks: other partitions have some, or writes that were acknowledged may be on their way here.
