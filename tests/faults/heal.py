@@ -206,7 +206,8 @@ def at_the_leader() -> None:
         elif reader == "scan":
             assert len(leader.tool("scan", "--database", 0).split()) == KEYS
         elif reader == "copy":
-            assert leader.redis().pipeline([f"copy key{number} key{number} db 1" for number in range(KEYS)]) == [1] * KEYS
+            answers = leader.redis().pipeline([f"copy key{number} key{number} db 1" for number in range(KEYS)])
+            assert {answer.header for answer in answers} == {b":1"}
             leader.tool("call", "--database", 1, "flushdb")
         else:
             redis = leader.redis()
