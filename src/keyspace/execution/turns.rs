@@ -170,7 +170,8 @@ impl Turns {
     }
 
     /// Called again and again while a group without a majority holds locks. A command that waits through two calls gets an error. Those
-    /// that wait for other locks do not wait so long. Later commands that meet these owners fail at once, or a pipeline's waits would add up.
+    /// that wait for other locks do not wait so long. Later commands that meet these owners fail at once, or the waits of a pipeline
+    /// would add up.
     pub(crate) fn stall(&self, named: BTreeSet<Owner>, why: &str) {
         self.stalls.replace_with(|last| Stalls { count: last.count + 1, why: why.to_owned(), stuck: &last.named & &named, named });
         self.changed.raise();

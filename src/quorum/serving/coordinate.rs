@@ -199,12 +199,8 @@ impl Requests {
                     cluster.announce(ticket, version);
                 }
             }
-            Effect::Answer(outcome) => match running.shared.as_mut().filter(|shared| must_wait(cluster, shared, outcome)) {
-                Some(shared) => {
-                    shared.deferred = Some((outcome, cluster.half_way_to(running.deadline).min(cluster.io.now().plus(WAIT_MAX))))
-                }
-                None => self.answer(cluster, id, running, outcome),
-            },
+            Effect::Answer(outcome) if defers(cluster, running, outcome) => {}
+            Effect::Answer(outcome) => self.answer(cluster, id, running, outcome),
             Effect::Hint { to } => {
                 // A large hint would take several copies of its value. A comparison brings that.
                 if let Some(cell) = running.cell().filter(|_| to != cluster.me && running.shared_bytes() <= LARGE_BYTES) {
@@ -628,9 +624,14 @@ impl Requests {
     }
 }
 
-/// Whether a put's answer waits for its last replicas. Only its client can pay for a large value that the core has no room to owe.
-fn must_wait(cluster: &Cluster, shared: &Shared, outcome: Outcome) -> bool {
-    matches!(outcome, Outcome::Done { .. }) && shared.value.len() > LARGE_BYTES && !cluster.admit.may_owe(shared.value.len())
+/// Lets a put's answer wait for its last replicas, if the core has no room to owe its large value. Its client pays for that meanwhile.
+#[inline]
+fn defers(cluster: &Cluster, running: &mut Running, outcome: Outcome) -> bool {
+    let is_too_large = |bytes: usize| bytes > LARGE_BYTES && !cluster.admit.may_owe(bytes);
+    let shared = running.shared.as_mut().filter(|shared| matches!(outcome, Outcome::Done { .. }) && is_too_large(shared.value.len()));
+    let Some(shared) = shared else { return false };
+    shared.deferred = Some((outcome, cluster.half_way_to(running.deadline).min(cluster.io.now().plus(WAIT_MAX))));
+    true
 }
 
 /// Stores a large value in this core's own replica, when its turn has come.

@@ -81,7 +81,7 @@ impl Cluster {
         true
     }
 
-    /// Tells the gate how long a request to these replicas has taken. One that has waited in vain for a silent replica has delayed no other.
+    /// Tells a gate how long a request has taken. One that has waited in vain for a silent replica has delayed no other.
     #[inline]
     pub(crate) fn learn(&self, gate: &RefCell<Admission>, (began, ahead): (Mono, usize), deadline: Mono, replicas: &[u64]) {
         let now = self.io.now();

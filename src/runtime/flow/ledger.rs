@@ -30,7 +30,8 @@ pub enum Stage {
     Build,
     /// Values that commands have loaded from disk, or from the replicas of a namespace.
     Load,
-    /// A replica's answers to coordinators, and the large values that it stores for them. Their gets hold `Reply` and `Load` meanwhile, also on this core.
+    /// A replica's answers to coordinators, and the large values that it stores for them. Their gets hold `Reply` and `Load` meanwhile,
+    /// also on this core.
     Peer,
 }
 
