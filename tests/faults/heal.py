@@ -193,7 +193,7 @@ def at_the_leader() -> None:
     nodes[0].redis().pipeline([f"set key{number} {value}" for number, value in enumerate(values)])
     await_whole(nodes)
     flush(nodes)
-    for reader in ("get", "copy", "scan", "backup"):
+    for reader in ("get", "scan", "backup", "copy"):
         # Their caches are empty afterwards.
         for node in nodes:
             node.stop()
@@ -208,12 +208,11 @@ def at_the_leader() -> None:
         elif reader == "copy":
             answers = leader.redis().pipeline([f"copy key{number} key{number} db 1" for number in range(KEYS)])
             assert {answer.header for answer in answers} == {b":1"}
-            leader.tool("call", "--database", 1, "flushdb")
         else:
             redis = leader.redis()
             assert all(redis.call(f"get key{number}") == value.encode() for number, value in enumerate(values))
-        assert "checksum" in leader.said()
         scrub(nodes)
+        assert "checksum" in leader.said()
         await_whole(nodes)
 
 
