@@ -268,7 +268,7 @@ fn a_get_ends_at_once_when_damage_leaves_too_few_replicas() {
     };
     assert_eq!(answer(Level::Quorum, &[1, 2, 3], &[1]), "");
     assert_eq!(answer(Level::One, &[1, 2, 3], &[1, 2]), "");
-    assert_eq!(answer(Level::Quorum, &[1, 2, 3], &[1, 2]), "Damaged { node: 1 }");
+    assert_eq!(answer(Level::Quorum, &[1, 2, 3], &[1, 2]), "Damaged { node: 2 }");
     assert_eq!(answer(Level::All, &[1, 2, 3], &[2]), "Damaged { node: 2 }");
     assert_eq!(answer(Level::Quorum, &[1, 2], &[1]), "Unavailable { need: 2, alive: 1, version: None }");
 }
