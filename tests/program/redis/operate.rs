@@ -24,9 +24,10 @@ fn slow_commands_of_all_cores_are_logged_in_order() {
     assert_eq!(here.ask("config set slowlog-log-slower-than 20000"), "+OK");
     assert_eq!((there.ask("client setname there"), here.ask("slowlog reset")), ("+OK".to_owned(), "+OK".to_owned()));
     assert_eq!((there.ask("debug sleep 0.03"), here.ask("set a b"), here.ask("debug sleep 0.03")), ok3());
-    assert_eq!(here.ask("slowlog len"), ":2");
+    // On a busy machine any other command may be slow, too.
     let entries = there.ask("slowlog get");
-    assert!(entries.starts_with("[[:1 :") && entries.contains("[debug sleep 0.03]") && entries.ends_with(" there]]"), "{entries}");
+    let sleepers = entries.split("[debug sleep 0.03]").skip(1).map(|rest| rest.split(']').next().unwrap().ends_with(" there"));
+    assert_eq!(Vec::from_iter(sleepers), [false, true], "{entries}");
 
     assert_eq!(here.ask("config set slowlog-log-slower-than 0 slowlog-max-len 3"), "+OK");
     assert_eq!(here.ask("slowlog reset"), "+OK");
@@ -55,11 +56,16 @@ fn latency_shows_what_was_slow_and_how_long_commands_take() {
     assert!(here.ask("latency doctor").contains("latency-monitor-threshold"));
     assert_eq!(here.ask("config set latency-monitor-threshold 20"), "+OK");
     assert_eq!((there.ask("debug sleep 0.03"), here.ask("get a")), ("+OK".to_owned(), "$-1".to_owned()));
+    // On a busy machine a fast command may be slow, too.
+    assert_eq!(here.ask("config set latency-monitor-threshold 0"), "+OK");
     let latest = here.ask("latency latest");
-    assert!(latest.starts_with("[[command :") && latest.matches('[').count() == 2, "{latest}");
+    assert_eq!(latest.matches("[command :").count(), 1, "{latest}");
     assert!(here.ask("latency history command").starts_with("[[:"));
     assert!(there.ask("latency graph command").starts_with("command - high "));
-    assert_eq!((here.ask("latency reset"), there.ask("latency latest")), (":1".to_owned(), "[]".to_owned()));
+    assert_eq!(
+        (here.ask("latency reset"), there.ask("latency latest")),
+        (format!(":{}", latest.matches('[').count() - 1), "[]".to_owned())
+    );
 
     (0..5).for_each(|_| drop((here.ask("set a b"), there.ask("set a b"), there.ask("client id"))));
     let histogram = here.ask("latency histogram set client nope");
