@@ -97,6 +97,8 @@ pub const ROUND_NOTE_MS: u64 = 300_000;
 pub const RECLAIM_AFTER_MS: u64 = 2 * CLOCK_SKEW_MS_MAX;
 /// Strings above this lie in chunk elements of this size.
 pub const CHUNK_BYTES: usize = 64 * 1024;
+/// In a quorum namespace, values above this size take turns for memory.
+pub const LARGE_VALUE_BYTES: usize = 1 << 20;
 /// The largest frame of the native protocol: one value, its key and room for the fields around them.
 pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX + 4096;
 /// The largest frame between nodes: a cell also has an element, as long as a key may be, and a message of repair that holds the largest

@@ -315,6 +315,8 @@ pub enum Outcome {
     Emptied,
     /// `Get::cell` is the answer.
     Read,
+    /// The get had no room for a value of this size. It may be repeated with room.
+    TooLarge { bytes: usize },
     /// Too few replicas are reachable for the level. A put has sent nothing to be stored. `version` is set if the put had one.
     Unavailable { need: u16, alive: u16, version: Option<Version> },
     /// So many replicas have lost the key to damage that the others cannot meet the level, even when all are up. `node` is one of them.

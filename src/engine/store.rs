@@ -60,8 +60,10 @@ use crate::store::batch::{Admission, Batch, KeyRef};
 use crate::store::busy::Busy;
 use crate::store::marks::RemnantFloors;
 use crate::wal::log::Log;
-use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX, VERSION_AHEAD_MS_MAX, WAL_SEGMENT_BYTES, is_of_database};
-use ringkv_base::record::{Body, NAMESPACE_SYSTEM, NamespaceId, Version, vnode_of};
+use ringkv_base::limits::{
+    BLOCK_BYTES, CHUNK_BYTES, LARGE_VALUE_BYTES, TABLE_BYTES_MAX, VERSION_AHEAD_MS_MAX, WAL_SEGMENT_BYTES, is_of_database,
+};
+use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
 use ringkv_io::Io;
 use ringkv_io::executor::signal::Signal;
@@ -552,6 +554,41 @@ impl Engine {
     /// # Errors
     /// As `write`, but never `Superseded`.
     pub fn write_admitted(&self, batch: &Batch) -> Result<Seq, EngineError> {
+        let seq = self.append(batch)?;
+        self.apply(batch, seq);
+        self.seal_if_due();
+        Ok(seq)
+    }
+
+    /// `write_admitted` for one cell as another replica gave it. A large string's batch is freed before the memtable gets its copy.
+    ///
+    /// # Errors
+    /// As `write_admitted`.
+    #[inline]
+    pub fn write_copy(&self, key: KeyRef<'_>, kind: Kind, element: &[u8], cell: &Record<'_>, urgent: bool) -> Result<Seq, EngineError> {
+        let mut batch = self.batch(urgent);
+        batch.put_copy(key, kind, element, cell);
+        let seq = self.append(&batch)?;
+        if let Body::Bytes(value) = cell.body
+            && value.len() > LARGE_VALUE_BYTES
+        {
+            batch = Batch::new(urgent);
+            batch.push(key, kind, element, &Record { body: Body::Chunked { len: value.len() as u32 }, ..*cell });
+            for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
+                self.apply(&batch, seq);
+                batch.clear();
+                batch.put_chunks(key, number * CHUNK_BYTES, chunk, cell.version);
+            }
+        }
+        self.apply(&batch, seq);
+        self.give_back(batch);
+        self.seal_if_due();
+        Ok(seq)
+    }
+
+    /// Gives a batch to the log. `apply` must follow in the same turn.
+    #[inline]
+    fn append(&self, batch: &Batch) -> Result<Seq, EngineError> {
         let core = &self.core;
         assert!(core.store.is_committed(), "writes begin when the order of cores is in force");
         assert!(!batch.is_empty());
@@ -561,6 +598,13 @@ impl Engine {
         let seq = core.noted(appended)?;
         core.clock.borrow_mut().observe(batch.newest().hlc());
         core.wal.raise_clock(batch.newest().hlc());
+        Ok(seq)
+    }
+
+    /// Joins cells of the log record `seq` into the memtable.
+    #[inline]
+    fn apply(&self, batch: &Batch, seq: Seq) {
+        let core = &self.core;
         {
             let mut mems = core.mems.borrow_mut();
             let group = if core.busy.is_empty() { 0 } else { core.wal.last_group() };
@@ -576,10 +620,13 @@ impl Engine {
         if batch.has_fields {
             core.tell_fields(batch, seq);
         }
-        if core.is_due() {
-            core.seal();
+    }
+
+    #[inline]
+    fn seal_if_due(&self) {
+        if self.core.is_due() {
+            self.core.seal();
         }
-        Ok(seq)
     }
 
     /// Like `write`, for a batch whose versions have just come from `stamp`. Those are above every floor.

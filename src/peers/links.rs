@@ -8,6 +8,7 @@ use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -39,6 +40,26 @@ pub enum LinkState {
     Down,
 }
 
+/// A part of a buffer that a request and its links hold together.
+#[derive(Clone)]
+pub struct SharedValue(Rc<[u8]>, Range<usize>);
+
+impl SharedValue {
+    /// Shares `value` if it lies in `buffer`, and copies it otherwise.
+    pub fn new(value: &[u8], buffer: Option<&Rc<[u8]>>) -> SharedValue {
+        let shared = buffer.and_then(|buffer| Some(SharedValue(buffer.clone(), buffer.subslice_range(value)?.into())));
+        shared.unwrap_or_else(|| SharedValue(value.into(), 0..value.len()))
+    }
+}
+
+impl Deref for SharedValue {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0[self.1.clone()]
+    }
+}
+
 /// One link. Messages written to it leave at the end of the turn, or as soon as it is up.
 pub struct Link {
     pub at: At,
@@ -49,7 +70,7 @@ pub struct Link {
     pub(crate) life: Cell<u32>,
     pub out: RefCell<Vec<u8>>,
     /// What leaves before `out`, each with the number of its bytes that have left. Other links may hold the same values.
-    ahead: RefCell<VecDeque<(Rc<[u8]>, usize)>>,
+    ahead: RefCell<VecDeque<(SharedValue, usize)>>,
     ahead_bytes: Cell<usize>,
     spare: Cell<Vec<u8>>,
     pub(crate) sending: Cell<usize>,
@@ -167,13 +188,13 @@ impl Link {
     }
 
     /// Appends one message, and shares its value instead of copying it. `encode` leaves the value out, and returns where it belongs.
-    pub fn write_around(&self, value: &Rc<[u8]>, encode: impl FnOnce(&mut Vec<u8>) -> usize) {
+    pub fn write_around(&self, value: SharedValue, encode: impl FnOnce(&mut Vec<u8>) -> usize) {
         let before = self.bytes();
         let mut out = self.out.take();
         let at = encode(&mut out);
         assert!(at < out.len(), "`out` is not empty while anything is ahead of it");
-        self.ahead.borrow_mut().extend([(Rc::from(&out[..at]), 0), (value.clone(), 0)]);
         self.ahead_bytes.update(|bytes| bytes + at + value.len());
+        self.ahead.borrow_mut().extend([(SharedValue::new(&out[..at], None), 0), (value, 0)]);
         out.drain(..at);
         self.out.replace(out);
         self.note_written(before);

@@ -18,6 +18,7 @@ use ringkv_base::checksum::{checksum, hash64_seeded, hash64_seeded_of_parts};
 use ringkv_base::limits::{CHUNK_BYTES, CLUSTER_VERSION, KEY_BYTES_MAX, PEER_FRAME_BYTES_MAX, VALUE_BYTES_MAX, cluster_version};
 use ringkv_base::record::{Body, CollectionType, Expiry, Kind, NamespaceId, Record, Version, join};
 use ringkv_base::time::WallMs;
+use std::rc::Rc;
 
 /// The bodies as they lie on the wire.
 pub mod body {
@@ -73,6 +74,8 @@ pub mod kind {
 
 /// Bytes of the checksum behind a body.
 const CHECKSUM_BYTES: usize = 8;
+/// The flag of a frame for `Message::Read::small_only`.
+const FLAG_SMALL_ONLY: u16 = 2;
 
 /// What every message begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +153,10 @@ pub enum Refusal {
     },
     DeadlinePassed,
     Overloaded,
+    /// The value has so many bytes, and the read takes only a small one.
+    TooLarge {
+        bytes: u64,
+    },
     DiskFull,
     /// The shard acknowledges nothing any more.
     Stopped,
@@ -175,6 +182,8 @@ pub enum Message<'a> {
     Read {
         place: Place<'a>,
         full: bool,
+        /// The asker has no room for a value above `LARGE_VALUE_BYTES`. Release 0.1.15 sends one all the same.
+        small_only: bool,
         now_ms: WallMs,
     },
     /// `Err` is the floor of what is absent.
@@ -243,15 +252,20 @@ pub struct OwnedCell {
     version: Version,
     expiry: Expiry,
     tag: u8,
-    bytes: Vec<u8>,
+    bytes: Rc<[u8]>,
 }
 
 impl OwnedCell {
     pub fn new(cell: &Record<'_>) -> OwnedCell {
         let mut scratch = Vec::new();
         let (tag, bytes) = flat(&cell.body, &mut scratch);
-        let bytes = bytes.to_vec();
-        OwnedCell { version: cell.version, expiry: cell.expiry, tag, bytes }
+        OwnedCell { version: cell.version, expiry: cell.expiry, tag, bytes: bytes.into() }
+    }
+
+    /// The bytes of a string, to be shared. Other bodies have few.
+    #[inline]
+    pub fn bytes(&self) -> &Rc<[u8]> {
+        &self.bytes
     }
 
     #[inline]
@@ -354,29 +368,29 @@ pub fn encode(out: &mut Vec<u8>, id: u64, head: Head, message: &Message<'_>) {
         }
         _ => encode_long(&mut w, head, message),
     };
-    seal(w, kind, id);
+    seal(w, kind, if let Message::Read { small_only: true, .. } = message { FLAG_SMALL_ONLY } else { 0 }, id);
 }
 
 /// Appends one frame of repair.
 pub fn encode_repair(out: &mut Vec<u8>, id: u64, head: Head, message: &RepairMessage) {
     let w = Writer::new(out);
     let kind = peer_repair::encode_body(w.out, head, message);
-    seal(w, kind, id);
+    seal(w, kind, 0, id);
 }
 
 /// Appends one frame of moves.
 pub fn encode_move(out: &mut Vec<u8>, id: u64, head: Head, message: &MoveMessage) {
     let w = Writer::new(out);
     let kind = peer_moves::encode_body(w.out, head, message);
-    seal(w, kind, id);
+    seal(w, kind, 0, id);
 }
 
 /// Checksum and header, when the body is written.
-fn seal(mut w: Writer<'_>, kind: u16, id: u64) {
+fn seal(mut w: Writer<'_>, kind: u16, flags: u16, id: u64) {
     let body_bytes = w.out.len() - w.start - HEADER_BYTES + CHECKSUM_BYTES;
-    let sum = sum(&header(body_bytes, kind, 0, id), &w.out[w.start + HEADER_BYTES..]);
+    let sum = sum(&header(body_bytes, kind, flags, id), &w.out[w.start + HEADER_BYTES..]);
     w.put(&sum);
-    w.finish(kind, 0, id);
+    w.finish(kind, flags, id);
 }
 
 /// Appends the frame of a `Store` without the bytes of its value. Returns where in `out` they belong.
@@ -421,7 +435,7 @@ fn encode_long(w: &mut Writer<'_>, head: Head, message: &Message<'_>) -> u16 {
             encode_store(w, head, (place, *road, cell), 0);
             kind::STORE
         }
-        Message::Read { place, full, now_ms } => {
+        Message::Read { place, full, now_ms, .. } => {
             let (key, element) = (w.bytes(place.key), w.bytes(place.element));
             w.u64(head.epoch).u32(head.deadline_ms).u32(place.namespace).u8(place.kind as u8).u8(u8::from(*full)).u64(*now_ms);
             w.span(key).span(element);
@@ -460,6 +474,7 @@ fn refusal_parts(why: Refusal) -> (u8, u64) {
         Refusal::ClockAhead { ms } => (6, ms),
         Refusal::DeadlinePassed => (7, 0),
         Refusal::Overloaded => (8, 0),
+        Refusal::TooLarge { bytes } => (8, bytes),
         Refusal::DiskFull => (9, 0),
         Refusal::Stopped => (10, 0),
     }
@@ -496,7 +511,11 @@ pub fn decode_any<'a>(frame: &Frame<'a>) -> Result<(Head, AnyMessage<'a>), WireE
 /// Takes a frame's body apart where it lies. The checksum is looked at first: a link whose bytes change is closed.
 #[inline]
 pub fn decode<'a>(frame: &Frame<'a>) -> Result<(Head, Message<'a>), WireError> {
-    decode_body(frame.kind, unsealed(frame)?)
+    let mut decoded = decode_body(frame.kind, unsealed(frame)?);
+    if let Ok((_, Message::Read { small_only, .. })) = &mut decoded {
+        *small_only = frame.flags & FLAG_SMALL_ONLY != 0;
+    }
+    decoded
 }
 
 /// The body in front of a checksum that fits.
@@ -553,7 +572,7 @@ pub(super) fn decode_body(kind: u16, bytes: &[u8]) -> Result<(Head, Message<'_>)
         kind::READ => {
             let (head, b) = open!(ArchivedRead);
             let place = place_of(b.namespace.to_native(), key_of(&b.key)?, b.place_kind, &b.element)?;
-            (head, Message::Read { place, full: flag_of(b.full)?, now_ms: b.now_ms.to_native() })
+            (head, Message::Read { place, full: flag_of(b.full)?, small_only: false, now_ms: b.now_ms.to_native() })
         }
         kind::READ_FULL => {
             let (head, b) = open!(ArchivedReadFull);
@@ -617,7 +636,9 @@ fn refusal_of(why: u8, detail: u64) -> Result<Refusal, WireError> {
         5 => Refusal::Fenced,
         6 => Refusal::ClockAhead { ms: detail },
         7 => Refusal::DeadlinePassed,
-        8 => Refusal::Overloaded,
+        8 if detail == 0 => Refusal::Overloaded,
+        8 if detail > VALUE_BYTES_MAX as u64 => return Err(too_large("the value is over 16 MiB")),
+        8 => Refusal::TooLarge { bytes: detail },
         9 => Refusal::DiskFull,
         10 => Refusal::Stopped,
         _ => return Err(bad("an unknown refusal")),
@@ -644,7 +665,7 @@ pub fn examples() -> Vec<Message<'static>> {
         Message::AskClock,
         Message::Clock { hlc: 9 << 16 },
         Message::Stored { holds: Holds::Newer },
-        Message::Read { place, full: true, now_ms: 5 },
+        Message::Read { place, full: true, small_only: false, now_ms: 5 },
         Message::ReadFull { cell: Ok(whole) },
         Message::ReadFull { cell: Err(old) },
         Message::ReadDigest { digest: Digest { present: true, version: new, expiry: old, hash: 3 } },

@@ -1,10 +1,10 @@
 //! Messages between nodes: the bytes are rkyv's, every message comes back, and no changed bit gets through.
 
 use super::frame::{FrameReader, HEADER_BYTES};
-use super::peer::{Digest, Head, Message, OwnedCell, body, decode, encode, encode_around_value, examples};
+use super::peer::{Digest, Head, Message, OwnedCell, Place, Refusal, body, decode, encode, encode_around_value, examples};
 use super::peer_body::no_changed_bit_gets_through;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
-use ringkv_base::record::{Body, Record, Version};
+use ringkv_base::record::{Body, Kind, Record, Version};
 
 const HEAD: Head = Head { epoch: 3, deadline_ms: 900 };
 
@@ -38,6 +38,18 @@ fn a_frame_is_the_same_when_its_value_is_put_in_later() {
         let cell = Record { body: Body::Bytes(&value), ..cell };
         let at = encode_around_value(&mut out, 42, HEAD, (&place, road, &cell));
         assert!([&out[7..at], &value, &out[at..]].concat() == bytes(&Message::Store { place, road, cell }), "{len}");
+    }
+}
+
+#[test]
+fn a_read_of_a_small_value_differs_only_in_what_the_last_release_ignores() {
+    let place = Place { namespace: 1, key: b"key", kind: Kind::Head, element: b"" };
+    let [any, small] = [false, true].map(|small_only| Message::Read { place, full: true, small_only, now_ms: 5 });
+    let body = |message| bytes(message).split_last_chunk::<8>().expect("a checksum").0[HEADER_BYTES..].to_vec();
+    assert_eq!(body(&any), body(&small));
+    for message in [any, small, Message::Refused { why: Refusal::TooLarge { bytes: 2 << 20 } }] {
+        let (whole, mut reader) = (bytes(&message), FrameReader::new(PEER_FRAME_BYTES_MAX));
+        assert_eq!(decode(&reader.feed(&whole).next().expect("a frame").expect("a sound one")), Ok((HEAD, message)));
     }
 }
 

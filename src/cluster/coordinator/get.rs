@@ -9,6 +9,9 @@
 //!
 //! Replicas leave out a value that has expired by the coordinator's clock. So the get also begins again if that clock is set back.
 //!
+//! A value for which the coordinator has no room ends the get. A large value is not repaired in the background, so that its memory is free
+//! with the answer. A comparison brings it.
+//!
 //! An absent cell is older than everything above its floor, and all that lies below is forgotten on every replica (G2, G4); so there is
 //! nothing to write back.
 
@@ -16,10 +19,15 @@ use super::{Behind, Effect, From, HEDGE_MAX, Levels, Outcome, PARTY_MAX, Planted
 use crate::quorum::{Access, Need};
 use crate::replica::digest_of;
 use crate::topology::Topology;
-use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, LARGE_VALUE_BYTES};
 use ringkv_base::record::{Record, Version};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_wire::peer::{Digest, OwnedCell, Refusal, Road};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A replica has this much more time for each byte of the value, before another is asked for it. That is a second for the largest.
+const NANOS_A_BYTE: u64 = 60;
 
 /// What a get is made of.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +35,8 @@ pub struct GetStart {
     pub roster: Roster,
     pub levels: Levels,
     pub deadline: Mono,
+    /// The size that an earlier try has found, or 0.
+    pub value_bytes: u32,
     pub planted: Option<Planted>,
 }
 
@@ -127,6 +137,17 @@ impl Get {
         self.cell.as_ref().map(|(cell, _)| cell.as_cell()).filter(|cell| cell.newest() > self.floor)
     }
 
+    /// The same, to be kept.
+    pub fn owned_cell(&self) -> Option<&OwnedCell> {
+        self.cell().and(self.cell.as_ref()).map(|(cell, _)| cell)
+    }
+
+    /// The bytes of the cell, if it has over so many.
+    #[inline]
+    pub fn bytes_above(&self, bytes: usize) -> Option<&Rc<[u8]>> {
+        self.cell.as_ref().map(|(cell, _)| cell.bytes()).filter(|value| value.len() > bytes)
+    }
+
     /// Of the cell, or the floor of an absent one.
     #[cfg(test)]
     pub(crate) fn version(&self) -> Version {
@@ -205,7 +226,7 @@ impl Get {
 
     fn ask(&mut self, turn: &mut Turn<'_>, at: usize, full: bool) {
         let to = self.start.roster.nodes[at];
-        let hedge_at = turn.late_at(to);
+        let hedge_at = turn.late_at(to).plus(Duration::from_nanos(NANOS_A_BYTE * u64::from(if full { self.start.value_bytes } else { 0 })));
         let asked = &mut self.asked[at];
         (asked.sent, asked.hedge_at, asked.full) = (turn.now, hedge_at, full);
         self.owing.add(at);
@@ -295,6 +316,7 @@ impl Get {
         }
         self.drop_question(turn, at);
         match why {
+            Refusal::TooLarge { bytes } => return self.abandon(turn, Outcome::TooLarge { bytes: bytes as usize }),
             Refusal::EpochOld { epoch } => turn.out.push(Effect::FetchTopology { node: from.node, epoch }),
             Refusal::Behind { .. } => {
                 turn.out.push(Effect::Correct { node: from.node });
@@ -452,7 +474,7 @@ impl Get {
         }
         let holding = answering.filter(|at| self.holds(at));
         if roster.is_met(need, holding) || !self.repairs() {
-            let stale = answering.without(holding).filter(|_| self.repairs());
+            let stale = answering.without(holding).filter(|_| self.repairs() && self.bytes_above(LARGE_VALUE_BYTES).is_none());
             stale.iter().for_each(|at| turn.out.push(Effect::Repair { to: roster.nodes[at] }));
             return self.end(turn, Outcome::Read);
         }
@@ -506,7 +528,7 @@ impl Get {
         self.behind = Behind::default();
         self.answered = outcome == Outcome::Read;
         turn.out.push(Effect::Answer(outcome));
-        if !self.answered {
+        if !self.answered || self.bytes_above(LARGE_VALUE_BYTES).is_some() {
             self.owing.iter().for_each(|at| self.give_up(turn, at));
             self.owing = Set::default();
         }

@@ -482,7 +482,9 @@ impl World {
                 value,
                 origin,
             },
-            Did::Got(_) => Request::Get { get: Box::new(Get::start(turn, GetStart { roster, levels, deadline, planted })), origin },
+            Did::Got(_) => {
+                Request::Get { get: Box::new(Get::start(turn, GetStart { roster, levels, deadline, value_bytes: 0, planted })), origin }
+            }
         };
         let mut effects = Vec::new();
         let request = self.turn(node, &mut effects, start);
@@ -617,7 +619,9 @@ impl World {
                 let cell = cell();
                 self.send(node, to, id, &Message::Store { place: place(&key), road, cell: cell.as_cell() });
             }
-            Effect::Read { to, full } => self.send(node, to, id, &Message::Read { place: place(&key), full, now_ms: WALL_MS }),
+            Effect::Read { to, full } => {
+                self.send(node, to, id, &Message::Read { place: place(&key), full, small_only: false, now_ms: WALL_MS })
+            }
             Effect::Stamped { version } => {
                 let it = &mut self.nodes[node];
                 it.stamped = it.stamped.max(version.hlc());
@@ -874,7 +878,7 @@ impl World {
             done &= it.up && it.takeover.get_or_insert_with(fresh).stage() == Stage::Joined && is_durable;
             if it.up && it.topology.epoch() == newest.epoch() {
                 for owner in replicas.owners.iter().map(id_of) {
-                    let message = Message::Read { place: place(&key), full: true, now_ms: WALL_MS };
+                    let message = Message::Read { place: place(&key), full: true, small_only: false, now_ms: WALL_MS };
                     self.send(new, owner, TAKEOVER, &message);
                 }
             }

@@ -129,7 +129,7 @@ impl Stage {
     fn get(&mut self, event: &str, level: Level) -> Get {
         let (roster, deadline) = (self.roster(), Mono(100_000_000));
         let levels = Levels { read: level, write: Level::Quorum };
-        self.say(event, |turn| Get::start(turn, GetStart { roster, levels, deadline, planted: None }))
+        self.say(event, |turn| Get::start(turn, GetStart { roster, levels, deadline, value_bytes: 0, planted: None }))
     }
 }
 
@@ -436,12 +436,35 @@ fn a_put_asks_the_third_clock_only_if_the_second_is_late_gone_or_refused() {
     }
 }
 
+fn get_at_one(stage: &mut Stage, value_bytes: u32) -> Get {
+    let start = GetStart { roster: stage.roster(), levels: Levels::both(Level::One), deadline: Mono(u64::MAX), value_bytes, planted: None };
+    stage.say("get", |turn| Get::start(turn, start))
+}
+
+#[test]
+fn a_get_ends_when_it_has_no_room_for_the_value() {
+    let mut stage = Stage::new();
+    let mut get = stage.get("get", Level::Quorum);
+    stage.say("1 refuses", |turn| get.on_refused(turn, from(1, 1), Refusal::TooLarge { bytes: 9 }));
+    assert!(get.is_over() && stage.said.ends_with("1 refuses\n  > answer TooLarge { bytes: 9 }\n"), "{}", stage.said);
+}
+
+#[test]
+fn a_get_of_a_large_value_hedges_late_and_waits_for_nobody_after_its_answer() {
+    let (mut stage, value) = (Stage::new(), vec![7; 2 << 20]);
+    let mut get = get_at_one(&mut stage, 2 << 20);
+    stage.now_us = get.next_wake().unwrap().0.div_ceil(1000);
+    assert_eq!(stage.now_us / 1000, 127);
+    stage.say("tick", |turn| get.on_tick(turn));
+    stage.say("2 answers", |turn| get.on_full(turn, from(2, 1), Ok(Record::value(Version::put(HLC, 1), &value))));
+    assert!(get.is_over() && stage.said.ends_with("tick\n  > 2: read cell\n2 answers\n  > answer Read\n"), "{}", stage.said);
+}
+
 #[test]
 fn a_get_without_budget_hedges_only_at_the_latest_time() {
     let mut stage = Stage::new();
     stage.living.1 = false;
-    let start = GetStart { roster: stage.roster(), levels: Levels::both(Level::One), deadline: Mono(u64::MAX), planted: None };
-    let mut get = stage.say("get", |turn| Get::start(turn, start));
+    let mut get = get_at_one(&mut stage, 0);
     for now_us in [2_000, 100_000] {
         assert_eq!(get.next_wake(), Some(Mono(1000 * now_us)));
         stage.now_us = now_us;

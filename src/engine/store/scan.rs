@@ -47,6 +47,8 @@ pub struct Page {
     pub next: Option<Vec<u8>>,
     /// The log sequence that must be durable before this may be shown; 0 if it is already.
     pub settled: Seq,
+    /// The indexes of the entries whose values `scan_small` has left out.
+    pub unread: Vec<usize>,
 }
 
 /// A live key of any type, as `scan_heads` gives it.
@@ -426,7 +428,22 @@ impl Engine {
         namespace: NamespaceId,
         vnode: u32,
         after: Option<&[u8]>,
+        wanted: (usize, bool),
+        now_ms: WallMs,
+    ) -> Result<Page, EngineError> {
+        self.scan_small((namespace, vnode), after, wanted, u32::MAX, now_ms).await
+    }
+
+    /// The same, but a value in chunks is not read if it has over `len_max` bytes.
+    ///
+    /// # Errors
+    /// As `scan`.
+    pub async fn scan_small(
+        &self,
+        (namespace, vnode): (NamespaceId, u32),
+        after: Option<&[u8]>,
         (limit, with_values): (usize, bool),
+        len_max: u32,
         now_ms: WallMs,
     ) -> Result<Page, EngineError> {
         let core = &self.core;
@@ -451,11 +468,19 @@ impl Engine {
             let Some(place) = parse_place(walk.place()).ok().filter(|place| place.kind == Kind::Head) else { continue };
             keys += 1;
             let cell = parse_cell(walk.cell()).map_err(|what| EngineError::corrupt("a table", 0, what))?;
-            let is_left_out = !with_values && matches!(cell.body, Body::Bytes(_) | Body::Chunked { .. });
+            let unread_bytes = if let (true, Body::Chunked { len }) = (with_values, cell.body)
+                && len > len_max
+            {
+                len as usize
+            } else {
+                0
+            };
+            let is_left_out = unread_bytes > 0 || !with_values && matches!(cell.body, Body::Bytes(_) | Body::Chunked { .. });
             let cell = if is_left_out { Record { body: Body::Bytes(b""), ..cell } } else { cell };
             let key = last.insert(unescape(place.escaped_key));
             if let Some(entry) = self.entry_of(namespace, key, &cell, now_ms).await? {
-                bytes += entry.key.len() + entry.value.len();
+                bytes += entry.key.len() + entry.value.len() + unread_bytes;
+                page.unread.extend((unread_bytes > 0).then_some(page.entries.len()));
                 page.entries.push(entry);
             }
             if page.entries.len() >= limit || keys >= keys_max || bytes >= PAGE_BYTES {

@@ -10,14 +10,14 @@
 
 use crate::cluster::Cluster;
 use crate::regions::receive;
-use crate::serving::large::{self, LARGE_BYTES, WAIT_MAX};
+use crate::serving::large::{self, WAIT_MAX};
 use crate::serving::replicate::AsAsked;
 use crate::serving::requests::{
     ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, HINT_BIT, Machine, NOBODY,
     RUNNING_MAX, Requests, Running, Shared, Stored, Then, What, frame_id, request_of_frame,
 };
 use crate::store::{Incoming, key_at};
-use ringkv_base::limits::{CHUNK_BYTES, CONNECTION_OUT_BYTES_FREE, CORE_REQUESTS_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, CONNECTION_OUT_BYTES_FREE, CORE_REQUESTS_MAX, LARGE_VALUE_BYTES};
 use ringkv_base::record::{Body, Kind, Record};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::get::{Get, GetStart};
@@ -25,12 +25,12 @@ use ringkv_cluster::coordinator::put::{Put, PutStart};
 use ringkv_cluster::coordinator::{Effect, From, Outcome, Turn};
 use ringkv_cluster::topology::Topology;
 use ringkv_io::{Class, within};
-use ringkv_peers::links::{At, Link};
+use ringkv_peers::links::{At, Link, SharedValue};
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::admit::WAITING_BYTES;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
-use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode, encode_around_value};
+use ringkv_wire::peer::{Head, Message, Place, Refusal, Road, encode, encode_around_value};
 use ringkv_wire::peer_moves::MoveMessage;
 use ringkv_wire::peer_repair::RepairMessage;
 use std::rc::Rc;
@@ -46,20 +46,23 @@ const EMPTIED_GRACE: Duration = Duration::from_millis(200);
 const ASKS_MAX: usize = RUNNING_MAX;
 
 impl Requests {
-    pub(crate) fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
+    /// `room` is for the value, if an earlier try has found its size.
+    pub(crate) fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then, room: Option<Lease>) {
         if self.running.get() >= RUNNING_MAX {
             return refuse(cluster, then, Outcome::Overloaded);
         }
         let what = &Begin { namespace: cluster.successor(what.namespace).unwrap_or(what.namespace), ..*what };
         let roster = cluster.ring.roster(what.namespace, what.token);
-        let start = GetStart { roster, levels: what.levels.local(), deadline: what.deadline, planted: cluster.planted };
+        let value_bytes = room.as_ref().map_or(0, |room| room.bytes() as u32);
+        let start = GetStart { roster, levels: what.levels.local(), deadline: what.deadline, value_bytes, planted: cluster.planted };
         let mut out = self.spare.take();
         let bytes = what.key.to_vec();
-        let running = cluster.turn(&mut out, |turn| what.running(Machine::Get(Get::start(turn, start)), What::Tombstone, bytes, then));
+        let mut running = cluster.turn(&mut out, |turn| what.running(Machine::Get(Get::start(turn, start)), What::Tombstone, bytes, then));
+        running.gathered = room;
         self.begin(cluster, running, None, out);
     }
 
-    pub(crate) fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: &BeginPut<'_>, then: Then) {
+    pub(crate) fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: BeginPut<'_>, then: Then) {
         if self.running.get() >= RUNNING_MAX {
             return refuse(cluster, then, Outcome::Overloaded);
         }
@@ -87,7 +90,8 @@ impl Requests {
         let bytes = [what.key, element, if is_shared { b"" } else { value }].concat();
         let mut out = self.spare.take();
         let mut running = cluster.turn(&mut out, |turn| what.running(Machine::Put(Put::start(turn, start)), stored, bytes, then));
-        running.shared = is_shared.then(|| Box::new(Shared { value: value.into(), deferred: None }));
+        running.shared = is_shared.then(|| Box::new(Shared { value: SharedValue::new(value, put.buffer), deferred: None }));
+        running.gathered = put.room;
         self.begin(cluster, running, put.arrived, out);
     }
 
@@ -176,7 +180,7 @@ impl Requests {
             }
             Effect::AskClock { to } => self.ask_clock(cluster, id, running, to, out),
             Effect::Store { to, road } if is_here(cluster, running, to) => match running.shared_bytes() {
-                ..=LARGE_BYTES => self.store_here(cluster, id, running, road, out),
+                ..=LARGE_VALUE_BYTES => self.store_here(cluster, id, running, road, out),
                 bytes => store_in_turn(cluster, (id, running.attempt()), road, bytes),
             },
             Effect::Store { to, road } => {
@@ -188,7 +192,8 @@ impl Requests {
             }
             Effect::Read { to, full } if is_here(cluster, running, to) => self.read_here(cluster, id, running, full, out),
             Effect::Read { to, full } => {
-                let message = Message::Read { place: running.place(), full, now_ms: cluster.now_ms() };
+                let message =
+                    Message::Read { place: running.place(), full, small_only: running.takes_small_only(), now_ms: cluster.now_ms() };
                 cluster.detector.borrow_mut().asked(cluster.io.now(), to);
                 if !self.tell(cluster, running, to, frame_id(id, running.attempt()), &message) {
                     self.gone(cluster, running, to, out);
@@ -203,7 +208,7 @@ impl Requests {
             Effect::Answer(outcome) => self.answer(cluster, id, running, outcome),
             Effect::Hint { to } => {
                 // A large hint would take several copies of its value. A comparison brings that.
-                if let Some(cell) = running.cell().filter(|_| to != cluster.me && running.shared_bytes() <= LARGE_BYTES) {
+                if let Some(cell) = running.cell().filter(|_| to != cluster.me && running.shared_bytes() <= LARGE_VALUE_BYTES) {
                     cluster.handoff.keep(cluster, to, &running.place(), &cell);
                 }
             }
@@ -240,9 +245,9 @@ impl Requests {
         let Some(core) = cluster.ring.core_at(to, running.token) else { return false };
         let Ok(link) = cluster.link(At { node: to, core }) else { return false };
         let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
-        match (&running.shared, message) {
-            (Some(shared), Message::Store { place, road, cell }) => {
-                link.write_around(&shared.value, |out| encode_around_value(out, frame, head, (place, *road, cell)));
+        match message {
+            Message::Store { place, road, cell } if let Some(value) = running.shared_value() => {
+                link.write_around(value, |out| encode_around_value(out, frame, head, (place, *road, cell)));
             }
             _ => cluster.say(&link, frame, head, message),
         }
@@ -335,7 +340,7 @@ impl Requests {
             let key = running.bytes[..running.key_len].to_vec();
             // A slow disk of its own is hedged like a slow peer.
             cluster.detector.borrow_mut().asked(cluster.io.now(), cluster.me);
-            cluster.read_later(id, attempt, running.namespace, key, AsAsked::new(full, now_ms), deadline);
+            cluster.read_later(id, attempt, running.namespace, key, AsAsked::new(full, running.takes_small_only(), now_ms), deadline);
         }
     }
 
@@ -362,21 +367,24 @@ impl Requests {
             (Then::Nothing, _) => {}
             (Then::Wake(waiting), machine) => {
                 if let (Outcome::Read, Machine::Get(get)) = (outcome, machine) {
-                    *waiting.cell.borrow_mut() = get.cell().map(|cell| OwnedCell::new(&cell));
+                    *waiting.cell.borrow_mut() = get.owned_cell().cloned();
                     waiting.gathered.set(running.gathered.take());
                 }
                 waiting.end(outcome);
             }
-            (Then::Reply { ticket, told, held }, Machine::Get(get)) if outcome == Outcome::Read => {
+            (Then::Reply { ticket, told, held }, Machine::Get(get)) if matches!(outcome, Outcome::Read | Outcome::TooLarge { .. }) => {
                 let asked = AsRead { told, levels: running.levels, namespace: running.namespace, deadline: running.deadline };
                 let key = &running.bytes[..running.key_len];
-                cluster.show_gathered((ticket, held), asked, key, get.cell());
+                match outcome {
+                    Outcome::TooLarge { bytes } => cluster.repeat_get(ticket, asked, key, bytes),
+                    _ => cluster.show_gathered((ticket, held), asked, key, get.cell()),
+                }
             }
             (Then::Reply { ticket, held, .. }, _) => {
                 if is_write {
                     ticket.note_write(running.token, Receipt::of_all(&cluster.engine));
                 }
-                drop(held);
+                drop((held, running.gathered.take()));
                 match outcome {
                     Outcome::Done { version } if cluster.awaits_regions(running.levels.write) => {
                         receive::answer_after_regions(cluster, ticket, (running.namespace, running.token), version, running.deadline);
@@ -592,7 +600,7 @@ impl Requests {
             let (key, &Running { namespace, token, levels, deadline, .. }) = (running.bytes[..running.key_len].to_vec(), &*running);
             self.carry_out(cluster, id, running, out);
             if !matches!(then, Then::Nothing) {
-                self.begin_get(cluster, &Begin { namespace, token, key: &key, levels, deadline }, then);
+                self.begin_get(cluster, &Begin { namespace, token, key: &key, levels, deadline }, then, None);
             }
         }
     }
@@ -627,7 +635,7 @@ impl Requests {
 /// Lets a put's answer wait for its last replicas, if the core has no room to owe its large value. Its client pays for that meanwhile.
 #[inline]
 fn defers(cluster: &Cluster, running: &mut Running, outcome: Outcome) -> bool {
-    let is_too_large = |bytes: usize| bytes > LARGE_BYTES && !cluster.admit.may_owe(bytes);
+    let is_too_large = |bytes: usize| bytes > LARGE_VALUE_BYTES && !cluster.admit.may_owe(bytes);
     let shared = running.shared.as_mut().filter(|shared| matches!(outcome, Outcome::Done { .. }) && is_too_large(shared.value.len()));
     let Some(shared) = shared else { return false };
     shared.deferred = Some((outcome, cluster.half_way_to(running.deadline).min(cluster.io.now().plus(WAIT_MAX))));
@@ -680,25 +688,13 @@ fn has_room(cluster: &Cluster, (then, gathered): (&Then, &mut Option<Lease>), by
     gathered.is_some()
 }
 
-/// Passes a replica's reply to its request. A value without room counts as a refusal, and a client's get begins again when it has room.
+/// Passes a replica's reply to its request. A value without room counts as a refusal, and the get begins again when it has room.
 #[inline]
 fn hear(cluster: &Rc<Cluster>, running: &mut Running, from: From, message: &Message<'_>, out: &mut Vec<Effect>) {
     let bytes = if let Message::ReadFull { cell: Ok(Record { body: Body::Bytes(value), .. }) } = message { value.len() } else { 0 };
-    if has_room(cluster, (&running.then, &mut running.gathered), bytes) {
-        return cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, message));
-    }
-    match std::mem::replace(&mut running.then, Then::Nothing) {
-        Then::Reply {
-            ticket: ticket @ Ticket { origin: Origin::Connection(_) | Origin::Core { .. }, .. },
-            told: told @ Detail::Value,
-            ..
-        } => {
-            let asked = AsRead { told, levels: running.levels, namespace: running.namespace, deadline: running.deadline };
-            cluster.repeat_get(ticket, asked, &running.bytes[..running.key_len], bytes);
-        }
-        other => running.then = other,
-    }
-    cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &Message::Refused { why: Refusal::Overloaded }));
+    let refused = Message::Refused { why: Refusal::TooLarge { bytes: bytes as u64 } };
+    let message = if has_room(cluster, (&running.then, &mut running.gathered), bytes) { message } else { &refused };
+    cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, message));
 }
 
 /// Ends a request that has not begun.

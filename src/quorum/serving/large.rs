@@ -1,10 +1,11 @@
-//! Large values take turns at a replica (rule O1). Each has several copies on its way to the disk: its frame, its batch, the log's
+//! Large values take turns at a replica (rule O1). Each has several copies on its way to the disk: its frame, the log's
 //! buffer and the memtable. So a value needs room in the account before it is received or stored, and holds that until it is durable.
 //!
 //! Coordinators wait for each other's replicas, and a link carries small messages too. So nobody waits for long: the value is refused.
 
 use super::requests::NOBODY;
 use crate::cluster::Cluster;
+use ringkv_base::limits::LARGE_VALUE_BYTES;
 use ringkv_base::time::Mono;
 use ringkv_cluster::liveness::pulse::{BYTES_A_LOOK, LOOK_EVERY};
 use ringkv_io::executor::signal::{Either, either};
@@ -18,8 +19,6 @@ use ringkv_wire::peer::{Message, Refusal};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A value or a frame is large above this size.
-pub(crate) const LARGE_BYTES: usize = 1 << 20;
 /// The longest wait for a turn. The largest frame arrives in less, on the slowest link that keeps its turn.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(3);
 /// A frame may be so many looks behind that pace while others wait.
@@ -115,7 +114,7 @@ impl Arrival {
 
 #[inline]
 fn large_frame(reader: &FrameReader) -> Option<(u64, usize)> {
-    reader.unfinished().filter(|(_, bytes)| *bytes > LARGE_BYTES)
+    reader.unfinished().filter(|(_, bytes)| *bytes > LARGE_VALUE_BYTES)
 }
 
 /// The other node's pings wait behind the frame, and it would take the link for stuck. This ends when the link does.

@@ -1,5 +1,6 @@
 //! Requests at a consistency level: the coordinator, the replica, and the links between them.
 
+pub mod cells;
 pub(crate) mod coordinate;
 mod large;
 pub(crate) mod late;

@@ -8,15 +8,15 @@ use crate::serving::requests::{AsRead, Begin, BeginPut, Detail, OnBehalf, Stored
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Outcome;
 use ringkv_cluster::coordinator::admission::{self, Admission, is_in_time};
-use ringkv_cluster::coordinator::{Levels, Outcome};
 use ringkv_cluster::quorum::Level;
 use ringkv_engine::EngineError;
 use ringkv_io::executor::signal::all;
 use ringkv_io::{Class, within};
-use ringkv_runtime::answers::{TOO_LATE, TOO_MANY_WAIT};
+use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Promise;
-use ringkv_runtime::flow::account::Stage;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::admit::WAITING_BYTES;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::mailbox::Mail;
@@ -52,8 +52,6 @@ impl From<Outcome> for Trouble {
     }
 }
 
-/// The result of reading one key.
-type OneKey = Result<Option<OwnedCell>, Outcome>;
 /// How many keys of one request are in flight at a time.
 const AT_ONCE: usize = 32;
 /// The same for their values. More would overflow the queue to a replica.
@@ -125,7 +123,7 @@ impl Cluster {
     ) {
         let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
         if let Some(then) = reply_then(self, ticket, told, OnBehalf { room, ..OnBehalf::default() }) {
-            self.requests.begin_get(self, &what, then);
+            self.requests.begin_get(self, &what, then, None);
         }
     }
 
@@ -157,10 +155,13 @@ impl Cluster {
         self.admit.end();
     }
 
-    /// Begins an admitted get again once its connection has room for `bytes`. So no value waits in memory for a slow reader.
+    /// Begins an admitted get again once its connection and this core have room for `bytes`. So no value waits for a slow reader.
     pub(crate) fn repeat_get(self: &Rc<Cluster>, ticket: Ticket, asked: AsRead, key: &[u8], bytes: usize) {
         let AsRead { told, levels, namespace, deadline } = asked;
-        if let Origin::Core { core, ticket, .. } = ticket.origin {
+        let reply_bytes = if told == Detail::Value { bytes } else { 0 };
+        if let Origin::Core { core, ticket, room } = ticket.origin
+            && reply_bytes > room
+        {
             let levels = LevelsAsked { read: Some(levels.read), write: Some(levels.write) };
             let deadline_ms = u32::try_from(deadline.since(self.io.now()).as_millis().max(1)).unwrap_or(u32::MAX);
             let (request, mut frame) = (Request { deadline_ms, namespace, levels, command: Command::Get { key } }, Vec::new());
@@ -171,10 +172,15 @@ impl Cluster {
         }
         let (cluster, key, kept) = (self.clone(), key.to_vec(), self.keep(&ticket, key.len()));
         drop(self.io.spawn(Class::Foreground, async move {
-            match cluster.room_for(&ticket, bytes, deadline).await {
-                Ok(room) => {
+            let rooms = async {
+                let room = cluster.room_for(&ticket, reply_bytes.max(ANSWER_BYTES_GUESS), deadline).await?;
+                Ok((room, cluster.room_to_gather(bytes, deadline).await.ok_or((ErrorCode::DeadlinePassed, NO_ROOM))?))
+            };
+            match rooms.await {
+                Ok((room, lease)) => {
                     let what = Begin { namespace, token: token_of(&key), key: &key, levels, deadline };
-                    cluster.requests.begin_get(&cluster, &what, Then::Reply { ticket, told, held: OnBehalf { _request: kept, room } });
+                    let then = Then::Reply { ticket, told, held: OnBehalf { _request: kept, room } };
+                    cluster.requests.begin_get(&cluster, &what, then, Some(lease));
                 }
                 Err((code, why)) => {
                     cluster.fail(&ticket, code, why);
@@ -207,9 +213,9 @@ impl Cluster {
         let bytes = key.len() + if let Stored::Value { bytes, .. } = stored { bytes.len() } else { 0 };
         let held = OnBehalf { _request: self.keep(&ticket, bytes), ..OnBehalf::default() };
         let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
-        let put = BeginPut { stored, version: write.version, stamp_only: false, arrived };
+        let put = BeginPut { arrived, ..BeginPut::new(stored, write.version) };
         if let Some(then) = reply_then(self, ticket, Detail::Written { announce: write.announce }, held) {
-            self.requests.begin_put(self, &what, &put, then);
+            self.requests.begin_put(self, &what, put, then);
         }
     }
 
@@ -221,12 +227,7 @@ impl Cluster {
         let what = Begin { namespace: request.namespace, token: token_of(key), key, levels: self.levels(request), deadline };
         let held = OnBehalf { _request: self.keep(&ticket, key.len()), ..OnBehalf::default() };
         if let Some(then) = reply_then(self, ticket, Detail::Written { announce: false }, held) {
-            self.requests.begin_put(
-                self,
-                &what,
-                &BeginPut { stored: Stored::Tombstone, version: None, stamp_only: true, arrived: None },
-                then,
-            );
+            self.requests.begin_put(self, &what, BeginPut::stamp(), then);
         }
     }
 
@@ -259,21 +260,6 @@ impl Cluster {
         }));
     }
 
-    /// Reads each key from its own replicas. The results are in the order of the keys.
-    pub async fn quorum_cells(self: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
-        let mut cells = cells_at_once(self, namespace, keys, levels, deadline).await;
-        // A replica refuses reads whose values together overflow its queue. So a key that failed among others is read alone.
-        for (key, cell) in
-            keys.iter().zip(&mut cells).filter(|(_, cell)| keys.len() > 1 && matches!(cell, Err(Outcome::Unavailable { .. })))
-        {
-            *cell = cells_at_once(self, namespace, &[key], levels, deadline).await.remove(0);
-            if cell.is_err() {
-                break;
-            }
-        }
-        cells
-    }
-
     /// Begins a request for each item, and waits for all. The outcomes are in the order of the items.
     async fn all_of<T>(&self, all: &[T], begin: impl Fn(&T, Rc<Waiting>)) -> Vec<Outcome> {
         let waiting: Vec<Rc<Waiting>> = all.iter().map(|_| Rc::default()).collect();
@@ -298,8 +284,7 @@ impl Cluster {
         for some in keys.chunks(AT_ONCE) {
             let begin = |key: &&[u8], waiting| {
                 let what = Begin { namespace: request.namespace, token: token_of(key), key, levels, deadline };
-                let put = BeginPut { stored: Stored::Tombstone, version: None, stamp_only: true, arrived: None };
-                self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
+                self.requests.begin_put(self, &what, BeginPut::stamp(), Then::Wake(waiting));
             };
             for outcome in self.all_of(some, begin).await {
                 match outcome {
@@ -319,7 +304,7 @@ impl Cluster {
     pub async fn quorum_puts(
         self: &Rc<Cluster>,
         request: &Request<'_>,
-        items: &[PutItem<'_>],
+        (items, body): (&[PutItem<'_>], &Rc<[u8]>),
         version: Version,
         deadline: Mono,
     ) -> Outcome {
@@ -329,8 +314,8 @@ impl Cluster {
         let begin = |item: &&PutItem<'_>, waiting| {
             let what = Begin { namespace: request.namespace, token: token_of(item.key), key: item.key, levels, deadline };
             let stored = Stored::Value { bytes: item.value, ttl_ms: ttl_of(self, request.namespace, item.ttl_ms) };
-            let put = BeginPut { stored, version: Some(version), stamp_only: false, arrived: None };
-            self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
+            let put = BeginPut { buffer: Some(body), ..BeginPut::new(stored, Some(version)) };
+            self.requests.begin_put(self, &what, put, Then::Wake(waiting));
         };
         for some in items.chunks((AT_ONCE_BYTES / largest.max(1)).clamp(1, AT_ONCE)) {
             let mut left = Vec::from_iter(some);
@@ -373,9 +358,10 @@ impl Cluster {
         ticket: &Ticket,
         request: &Request<'_>,
         (key, ttl_ms): (&[u8], u64),
-        cell: &Record<'_>,
+        (owned, room): (&OwnedCell, Option<Lease>),
         deadline: Mono,
     ) {
+        let cell = owned.as_cell();
         let Body::Bytes(bytes) = cell.body else { return self.fail(ticket, ErrorCode::BadRequest, "that key holds no string") };
         let (Command::Expire { write, .. } | Command::Persist { write, .. }) = &request.command else {
             unreachable!("only these change a deadline")
@@ -385,14 +371,10 @@ impl Cluster {
         }
         let levels = self.levels(request);
         let what = Begin { namespace: request.namespace, token: token_of(key), key, levels, deadline };
-        let put = BeginPut {
-            stored: Stored::Deadline { ttl_ms, of: cell.version, bytes },
-            version: write.version,
-            stamp_only: false,
-            arrived: None,
-        };
+        let stored = Stored::Deadline { ttl_ms, of: cell.version, bytes };
+        let put = BeginPut { buffer: Some(owned.bytes()), room, ..BeginPut::new(stored, write.version) };
         if let Some(then) = reply_then(self, ticket.clone(), Detail::Written { announce: write.announce }, OnBehalf::default()) {
-            self.requests.begin_put(self, &what, &put, then);
+            self.requests.begin_put(self, &what, put, then);
         }
     }
 }
@@ -413,20 +395,4 @@ fn reply_then(cluster: &Cluster, ticket: Ticket, told: Detail, held: OnBehalf) -
         return None;
     }
     Some(Then::Reply { ticket, told, held })
-}
-
-async fn cells_at_once(cluster: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
-    let waiting: Vec<Rc<Waiting>> = keys.iter().map(|_| Rc::default()).collect();
-    for (key, waiting) in keys.iter().zip(&waiting) {
-        let what = Begin { namespace, token: token_of(key), key, levels, deadline };
-        cluster.requests.begin_get(cluster, &what, Then::Wake(waiting.clone()));
-    }
-    let mut cells = Vec::with_capacity(keys.len());
-    for waiting in waiting {
-        cells.push(match waiting.outcome().await {
-            Outcome::Read => Ok(waiting.take_cell()),
-            other => Err(other),
-        });
-    }
-    cells
 }

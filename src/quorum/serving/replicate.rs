@@ -17,7 +17,7 @@ use arrayvec::ArrayVec;
 use ringkv_base::drill;
 use ringkv_base::limits::{
     CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
-    PEER_FRAME_BYTES_MAX, PEER_VERSION_MIN, STANDING_VERSION, TOO_OLD,
+    LARGE_VALUE_BYTES, PEER_FRAME_BYTES_MAX, PEER_VERSION_MIN, STANDING_VERSION, TOO_OLD,
 };
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version, token_of};
 use ringkv_base::time::{Mono, WallMs};
@@ -52,14 +52,15 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AsAsked {
     pub full: bool,
+    pub small_only: bool,
     pub now_ms: WallMs,
     /// The version to report for an absent key, taken before the lookup (G4).
     pub absent: Version,
 }
 
 impl AsAsked {
-    pub(crate) fn new(full: bool, now_ms: WallMs) -> AsAsked {
-        AsAsked { full, now_ms, absent: Version::ZERO }
+    pub(crate) fn new(full: bool, small_only: bool, now_ms: WallMs) -> AsAsked {
+        AsAsked { full, small_only, now_ms, absent: Version::ZERO }
     }
 }
 
@@ -174,6 +175,7 @@ impl Cluster {
             Outcome::BadVersion { .. } => self.refuse_version(ticket),
             Outcome::Overloaded => self.fail(ticket, ErrorCode::Overloaded, "too many requests are in flight"),
             Outcome::Emptied => self.fail(ticket, ErrorCode::Overloaded, ringkv_runtime::answers::JUST_EMPTIED),
+            Outcome::TooLarge { .. } => self.fail(ticket, ErrorCode::Overloaded, "a large value found no room in time"),
             Outcome::Read => unreachable!("a get's answer has its cell"),
         }
     }
@@ -332,6 +334,9 @@ async fn read_for(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, ask
 
 /// Reads a large string that is stored in chunks, once the connection has room for it.
 async fn read_large(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, (len, asked): (usize, AsAsked), deadline: Mono) {
+    if asked.small_only && len > LARGE_VALUE_BYTES {
+        return cluster.refuse_peer(ticket, Refusal::TooLarge { bytes: len as u64 });
+    }
     let room = match &ticket.origin {
         Origin::Peer(conn) => match within(&cluster.io, deadline, conn.promise(len)).await {
             Some(Some(promise)) => Some(promise),
@@ -344,9 +349,15 @@ async fn read_large(cluster: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, (
         Ok(whole) => {
             let durability = cluster.namespace_durability(place.namespace).unwrap_or_default();
             let receipt = shown_after(durability, whole.settled());
+            // An answer that waits for the log is copied twice more.
+            drop(within(&cluster.io, deadline, receipt.fulfilled(&cluster.engine)).await);
             show_read(cluster, ticket, asked, whole.cell(), receipt, deadline).await;
         }
         Err(error) => cluster.refuse_peer(ticket, refusal_of(&cluster.engine, &error)),
+    }
+    // The answer keeps the turn until it has left.
+    if let Origin::Peer(conn) = &ticket.origin {
+        conn.recount();
     }
     drop(room);
 }
@@ -461,11 +472,11 @@ async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64
     drop(rest);
     let mut large = Arrival::default();
     loop {
-        conn.room().await;
-        if conn.closed.get() || cluster.is_closing() {
-            return;
-        }
-        let Some(received) = large.watch(cluster, cluster.io.receive_chunk(socket)).await else {
+        let input = async {
+            conn.room().await;
+            if conn.closed.get() || cluster.is_closing() { Ok(None) } else { cluster.io.receive_chunk(socket).await }
+        };
+        let Some(received) = large.watch(cluster, input).await else {
             Box::pin(large.see_to(cluster, conn, &mut reader)).await;
             continue;
         };
@@ -597,9 +608,9 @@ fn handle_peer(cluster: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, tok
                 cluster.answer_peer(&ticket, receipt, deadline, &answer);
             }
         }
-        Message::Read { place, full, now_ms } => match cluster.store.may_read(head, key_at(place, token)) {
+        Message::Read { place, full, small_only, now_ms } => match cluster.store.may_read(head, key_at(place, token)) {
             Err(why) => cluster.refuse_peer(&ticket, why),
-            Ok(()) => read_for_peer(cluster, ticket, place, token, AsAsked::new(*full, *now_ms), deadline),
+            Ok(()) => read_for_peer(cluster, ticket, place, token, AsAsked::new(*full, *small_only, *now_ms), deadline),
         },
         Message::FetchTopology => {
             let mut bytes = Vec::new();

@@ -1,7 +1,7 @@
 //! The requests that a core coordinates, as it keeps them. `coordinate` drives them.
 
 use super::wakes::Wakes;
-use ringkv_base::limits::CORE_REQUESTS_MAX;
+use ringkv_base::limits::{CHUNK_BYTES, CORE_REQUESTS_MAX, LARGE_VALUE_BYTES};
 use ringkv_base::record::{Expiry, Kind, NamespaceId, Record, Token, Version};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::admission::Admission;
@@ -11,6 +11,7 @@ use ringkv_cluster::coordinator::put::Put;
 use ringkv_cluster::coordinator::{Effect, Levels, Outcome};
 use ringkv_io::executor::signal::Signal;
 use ringkv_io::{Alarm, Io};
+use ringkv_peers::links::SharedValue;
 use ringkv_runtime::conn::{Kept, Promise};
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
@@ -183,7 +184,7 @@ pub(crate) struct Running {
     pub(crate) levels: Levels,
     pub(crate) deadline: Mono,
     pub(crate) then: Then,
-    /// For a large value that was gathered.
+    /// Pays for the value that a get gathers, or that a new deadline takes along.
     pub(crate) gathered: Option<Lease>,
     /// When it arrived, and how many requests were unanswered then. A write counts only writes.
     pub(crate) began: (Mono, usize),
@@ -193,14 +194,30 @@ pub(crate) struct Running {
 
 /// A value of several chunks. The links send it from here.
 pub(crate) struct Shared {
-    pub value: Rc<[u8]>,
+    pub value: SharedValue,
     /// The answer that waits for the last replicas, and until when.
     pub deferred: Option<(Outcome, Mono)>,
 }
 
 impl Running {
+    /// The value that `cell` has, if that is of several chunks.
+    #[inline]
+    pub(crate) fn shared_value(&self) -> Option<SharedValue> {
+        match &self.machine {
+            Machine::Put(_) => self.shared.as_ref().map(|shared| shared.value.clone()),
+            Machine::Get(get) => get.bytes_above(CHUNK_BYTES).map(|value| SharedValue::new(value, Some(value))),
+        }
+    }
+
+    #[inline]
     pub(crate) fn shared_bytes(&self) -> usize {
-        self.shared.as_ref().map_or(0, |shared| shared.value.len())
+        self.shared_value().map_or(0, |value| value.len())
+    }
+
+    /// Whether this get lacks room for a large value.
+    #[inline]
+    pub(crate) fn takes_small_only(&self) -> bool {
+        self.gathered.as_ref().is_none_or(|room| room.bytes() <= LARGE_VALUE_BYTES)
     }
 
     fn value(&self) -> &[u8] {
@@ -376,6 +393,22 @@ pub(crate) struct BeginPut<'a> {
     pub stamp_only: bool,
     /// `Running::began` of a write that has waited for its turn.
     pub arrived: Option<(Mono, usize)>,
+    /// A buffer in which the value lies, and which the put may keep.
+    pub buffer: Option<&'a Rc<[u8]>>,
+    /// It pays for the value until the answer.
+    pub room: Option<Lease>,
+}
+
+impl<'a> BeginPut<'a> {
+    #[inline]
+    pub(crate) fn new(stored: Stored<'a>, version: Option<Version>) -> BeginPut<'a> {
+        BeginPut { stored, version, stamp_only: false, arrived: None, buffer: None, room: None }
+    }
+
+    #[inline]
+    pub(crate) fn stamp() -> BeginPut<'a> {
+        BeginPut { stamp_only: true, ..BeginPut::new(Stored::Tombstone, None) }
+    }
 }
 
 impl Requests {

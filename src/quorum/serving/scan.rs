@@ -46,11 +46,11 @@ impl Cluster {
             let half_time = self.half_way_to(deadline);
             let Listing { mut keys, mut last } = list_live(self, levels.read, &mut wanted, deadline).await?;
             let (mut done, count) = (0, keys.len().min(limit as usize));
+            let mut room_bytes = PAGE_BYTES;
             // If many keys need repair, the page ends early and in time.
-            while done < count && (done == 0 || self.io.now() < half_time) {
+            while done < count && room_bytes > 0 && (done == 0 || self.io.now() < half_time) {
                 let some = &mut keys[done..count.min(done + READS_AT_ONCE)];
-                read_doubtful(self, &wanted, some, levels, deadline).await?;
-                done += some.len();
+                done += read_doubtful(self, &wanted, some, &mut room_bytes, levels, deadline).await?;
             }
             if done < keys.len() {
                 keys.truncate(done);
@@ -59,7 +59,7 @@ impl Cluster {
             let entry = |(key, held): (Vec<u8>, Option<Held>)| {
                 held.map(|Held { version, deadline_ms, value }| ScanEntry { key, version, deadline_ms, value })
             };
-            Ok(Page { entries: keys.into_iter().filter_map(entry).collect(), next: last, settled: 0 })
+            Ok(Page { entries: keys.into_iter().filter_map(entry).collect(), next: last, ..Page::default() })
         })
     }
 
@@ -81,29 +81,33 @@ async fn list_live(cluster: &Rc<Cluster>, level: Level, wanted: &mut PageWanted,
     }
 }
 
-/// Reads the keys that have no `Held`. Those that have none afterwards are absent.
+/// Reads the keys that have no `Held`, until their values have used up the room. Returns how many keys are settled. Those of them that
+/// have no `Held` afterwards are absent.
 async fn read_doubtful(
     cluster: &Rc<Cluster>,
     wanted: &PageWanted,
     keys: &mut [(Vec<u8>, Option<Held>)],
+    room_bytes: &mut usize,
     levels: Levels,
     deadline: Mono,
-) -> Result<(), Outcome> {
-    let (names, results): (Vec<_>, Vec<_>) = keys.iter_mut().filter(|(_, held)| held.is_none()).map(|(key, held)| (&key[..], held)).unzip();
-    let cells = cluster.quorum_cells(wanted.namespace, &names, levels, deadline).await;
-    for ((key, held), mut cell) in names.into_iter().zip(results).zip(cells) {
-        if cell.is_err() {
-            // The other reads may have taken the memory for large values.
-            cell = cluster.quorum_cells(wanted.namespace, &[key], levels, deadline).await.remove(0);
-        }
-        if let Some(cell) = cell?.as_ref().map(|cell| cell.as_cell()).filter(|cell| cell.is_live(cluster.now_ms()))
+) -> Result<usize, Outcome> {
+    let count = keys.len();
+    let doubtful = keys.iter_mut().enumerate().filter(|(_, (_, held))| held.is_none());
+    let (names, results): (Vec<_>, Vec<_>) = doubtful.map(|(at, (key, held))| (&key[..], (at, held))).unzip();
+    let mut cells = cluster.quorum_cells(wanted.namespace, &names, levels, deadline).await;
+    for (at, held) in results {
+        if let Some(cell) = cells.next_cell().await?.as_ref().map(|cell| cell.as_cell()).filter(|cell| cell.is_live(cluster.now_ms()))
             && let Body::Bytes(value) = cell.body
         {
             let value = if wanted.with_values { value.to_vec() } else { Vec::new() };
+            *room_bytes = room_bytes.saturating_sub(value.len());
             *held = Some(Held { version: cell.version, deadline_ms: cell.expiry.deadline_ms, value });
         }
+        if *room_bytes == 0 {
+            return Ok(at + 1);
+        }
     }
-    Ok(())
+    Ok(count)
 }
 
 /// The joined pages of as many owners as the level needs.
@@ -201,14 +205,12 @@ async fn read_listing(cluster: &Cluster, wanted: &PageWanted) -> Result<(Listing
         let (keys, next) = cluster.engine.keys_with_fields(namespace, first).await?;
         return Ok((Listing::of_names(keys, next.is_some()), Receipt::FULFILLED));
     }
-    let page = cluster
-        .engine
-        .scan(namespace, vnode_of(first, cluster.node.vnodes), after.as_deref(), (limit as usize, with_values), now_ms)
-        .await?;
-    let listed = |ScanEntry { key, version, deadline_ms, value }| {
-        // A get fetches a large value from one replica only.
-        (key, (value.len() <= CHUNK_BYTES).then_some(Held { version, deadline_ms, value }))
+    // A get fetches a value of several chunks from one replica only.
+    let (vnode, len_max) = (vnode_of(first, cluster.node.vnodes), CHUNK_BYTES as u32);
+    let page = cluster.engine.scan_small((namespace, vnode), after.as_deref(), (limit as usize, with_values), len_max, now_ms).await?;
+    let listed = |(at, ScanEntry { key, version, deadline_ms, value })| {
+        (key, (!page.unread.contains(&at)).then_some(Held { version, deadline_ms, value }))
     };
     let receipt = shown_after(cluster.namespace_durability(namespace).unwrap_or_default(), page.settled);
-    Ok((Listing { keys: page.entries.into_iter().map(listed).collect(), last: page.next }, receipt))
+    Ok((Listing { keys: page.entries.into_iter().enumerate().map(listed).collect(), last: page.next }, receipt))
 }

@@ -26,9 +26,9 @@ impl Cluster {
         let what = Begin { namespace: key.namespace, token: key.token, key: key.key, levels: Levels::both(level), deadline };
         for some in cells.chunks(AT_ONCE) {
             let begin = |ShareCell { element, version, bytes }: &ShareCell| {
-                let put = BeginPut { stored: Stored::Share { element, bytes }, version: Some(*version), stamp_only: false, arrived: None };
+                let put = BeginPut::new(Stored::Share { element, bytes }, Some(*version));
                 let waiting = Rc::<Waiting>::default();
-                self.requests.begin_put(self, &what, &put, Then::Wake(waiting.clone()));
+                self.requests.begin_put(self, &what, put, Then::Wake(waiting.clone()));
                 waiting
             };
             for waiting in some.iter().map(begin).collect::<Vec<_>>() {

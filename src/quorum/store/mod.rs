@@ -132,12 +132,8 @@ impl Store {
             Act::Refuse { why } => refused(why),
             Act::AnswerWhenDurable { seq, holds } => Some((Message::Stored { holds }, shown_after(durability, seq))),
             Act::Append => {
-                let mut batch = self.engine.batch(durability == Durability::Sync);
-                batch.put_copy(key, place.kind, place.element, &kept);
                 let change = self.trees.change_of(&self.engine, &key.place(place.kind, place.element), &kept, self.io.wall_ms());
-                let written = self.engine.write_admitted(&batch);
-                self.engine.give_back(batch);
-                match written {
+                match self.engine.write_copy(key, place.kind, place.element, &kept, durability == Durability::Sync) {
                     Ok(seq) => {
                         // A deadline travels with its value, even if this replica had that.
                         let element = (place.kind == Kind::Field).then_some(place.element);

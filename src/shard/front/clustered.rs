@@ -29,7 +29,7 @@ pub(crate) fn coordinate(
     (form, body): (Form, &[u8]),
 ) {
     let deadline = shard.common.deadline(request.deadline_ms);
-    let later = |ticket| perform::spawn(shard, ticket, form, body.to_vec(), deadline);
+    let later = |ticket| perform::spawn(shard, ticket, form, body, deadline);
     let reads_here = matches!(request.command, Command::Get { .. } | Command::Ttl { .. }) && cluster.reads_here(request, token);
     if reads_here && matches!(execute(shard, &ticket, request, token), Progress::Done) {
         return;

@@ -6,7 +6,7 @@ use super::execute::Write;
 use super::shard::Shard;
 use super::snapshots;
 use ringkv_base::limits::{
-    CHUNK_BYTES, KEY_BYTES_MAX, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX, SCRUB_BYTES_A_SECOND, VALUE_BYTES_MAX,
+    CHUNK_BYTES, KEY_BYTES_MAX, LARGE_VALUE_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX, SCRUB_BYTES_A_SECOND, VALUE_BYTES_MAX,
 };
 use ringkv_base::record::{Body, Record, token_of, vnode_of};
 use ringkv_base::time::Mono;
@@ -41,6 +41,8 @@ const READS_AT_ONCE: usize = 32;
 
 /// The same for each key of a multi-get.
 const MULTI_VALUE_BYTES_GUESS: usize = 2048;
+/// The same for a page of a scan.
+const PAGE_BYTES_GUESS: usize = 8 * CHUNK_BYTES;
 /// How often a multi-get is tried anew because its values have grown meanwhile.
 pub(crate) const MULTI_GET_ROUNDS: usize = 4;
 
@@ -63,11 +65,11 @@ pub(crate) fn multi_get_guess(keys: usize) -> usize {
 }
 
 /// Carries a request out in a task of its own, or refuses it where too many wait already.
-pub(crate) fn spawn(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
+pub(crate) fn spawn(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8], deadline: Mono) {
     if !shard.common.admit.begin() {
         return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
     }
-    let shard = shard.clone();
+    let (shard, body) = (shard.clone(), Rc::<[u8]>::from(body));
     let io = shard.common.io.clone();
     let kept = shard.common.keep(&ticket, body.len());
     let access = command_row(form.kind).map(|row| row.access);
@@ -110,7 +112,7 @@ struct Task<'a> {
     ticket: &'a Ticket,
     request: &'a Request<'a>,
     form: Form,
-    body: &'a [u8],
+    body: &'a Rc<[u8]>,
     deadline: Mono,
     /// Its place among the writes that wait.
     turn: Option<InLine>,
@@ -337,14 +339,18 @@ impl Task<'_> {
         Ok(())
     }
 
-    /// Bytes of the answer to a multi-get as things stand.
+    /// Bytes of the answer to a multi-get as things stand. It may stop counting above `MULTI_BYTES_MAX`.
     async fn answer_bytes(&self, keys: &[&[u8]]) -> Result<usize, Trouble> {
         let mut bytes = 0;
         if let Some(cluster) = &self.shard.cluster {
             for some in keys.chunks(READS_AT_ONCE) {
-                for cell in cluster.quorum_cells(self.request.namespace, some, self.levels(), self.deadline).await {
+                let mut cells = cluster.quorum_cells(self.request.namespace, some, self.levels(), self.deadline).await;
+                for _ in some {
                     let len = |cell: OwnedCell| if let Body::Bytes(value) = cell.as_cell().body { value.len() } else { 0 };
-                    bytes += multi_value_bytes(cell?.map_or(0, len));
+                    bytes += multi_value_bytes(cells.next_cell().await?.map_or(0, len));
+                    if bytes > MULTI_BYTES_MAX {
+                        return Ok(bytes);
+                    }
                 }
             }
             return Ok(bytes);
@@ -361,13 +367,18 @@ impl Task<'_> {
         Ok(bytes)
     }
 
-    /// The values of some keys, each as its own disk or its own replicas give it.
-    async fn values_of(&self, keys: &[&[u8]]) -> Result<Vec<Option<Found>>, Trouble> {
+    /// The values of some keys, each as its own disk or its own replicas give it. It may stop once they have over `bytes_max`.
+    async fn values_of(&self, keys: &[&[u8]], bytes_max: usize) -> Result<Vec<Option<Found>>, Trouble> {
         let shard = self.shard;
         if let Some(cluster) = &shard.cluster {
-            let cells = cluster.quorum_cells(self.request.namespace, keys, self.levels(), self.deadline).await;
-            let now_ms = shard.now_ms();
-            return cells.into_iter().map(|cell| Ok(cell?.and_then(|cell| value_of(&cell.as_cell(), now_ms)))).collect();
+            let mut cells = cluster.quorum_cells(self.request.namespace, keys, self.levels(), self.deadline).await;
+            let (mut values, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+            while values.len() < keys.len() && bytes <= bytes_max {
+                let value = cells.next_cell().await?.and_then(|cell| value_of(&cell.as_cell(), shard.now_ms()));
+                bytes += value.as_ref().map_or(0, |value| value.bytes.len());
+                values.push(value);
+            }
+            return Ok(values);
         }
         let read = async |key: &&[u8]| {
             let _permit = shard.common.admit.read(CHUNK_BYTES).await;
@@ -384,7 +395,7 @@ impl Task<'_> {
         let mut settled = 0;
         let mut bytes = 0;
         for some in keys.chunks(READS_AT_ONCE) {
-            for value in self.values_of(some).await? {
+            for value in self.values_of(some, bytes_max - bytes).await? {
                 settled = settled.max(value.as_ref().map_or(0, |value| value.settled));
                 bytes += multi_value_bytes(value.as_ref().map_or(0, |value| value.bytes.len()));
                 values.push(value);
@@ -399,6 +410,7 @@ impl Task<'_> {
         let found = values.iter().map(|value| value.as_ref().map(|value| VersionedValue { version: value.version, value: &value.bytes }));
         let mut frames = Vec::new();
         encode_values(&mut frames, self.ticket.id, &found.collect::<Vec<_>>());
+        drop(values);
         shard.common.answer_frames_when(self.ticket, shown_after(self.durability(), settled), self.deadline, &frames);
         Ok(true)
     }
@@ -464,7 +476,8 @@ impl Task<'_> {
             if put.write.announce {
                 shard.common.announce(self.ticket, version);
             }
-            let outcome = cluster.quorum_puts(self.request, &super::execute::last_of_each_key(put), version, self.deadline).await;
+            let outcome =
+                cluster.quorum_puts(self.request, (&super::execute::last_of_each_key(put), self.body), version, self.deadline).await;
             put.items.iter().for_each(|item| self.ticket.note_write(token_of(item.key), Receipt::of_all(&shard.common.engine)));
             cluster.answer_outcome(self.ticket, outcome);
             return Ok(());
@@ -494,11 +507,10 @@ impl Task<'_> {
         if let Some(cluster) = &shard.cluster {
             self.turn_comes().await;
             cluster.clock.stamps_are_safe().await?;
-            let cells = cluster.quorum_cells(self.request.namespace, &[key], self.levels(), self.deadline).await;
-            let cell = cells.into_iter().next().expect("one key, one cell")?;
-            match cell.filter(|cell| cell.as_cell().is_live(shard.now_ms())) {
+            let mut cells = cluster.quorum_cells(self.request.namespace, &[key], self.levels(), self.deadline).await;
+            match cells.next_cell().await?.filter(|cell| cell.as_cell().is_live(shard.now_ms())) {
                 None => shard.common.answer(self.ticket, &Reply::Absent),
-                Some(cell) => cluster.quorum_expire(self.ticket, self.request, (key, ttl_ms), &cell.as_cell(), self.deadline),
+                Some(cell) => cluster.quorum_expire(self.ticket, self.request, (key, ttl_ms), (&cell, cells.room), self.deadline),
             }
             return Ok(());
         }
@@ -522,7 +534,7 @@ impl Task<'_> {
     }
 
     async fn scan(&self, scan: &Scan<'_>) -> Result<(), Trouble> {
-        let (shard, common) = (self.shard, &self.shard.common);
+        let common = &self.shard.common;
         let is_of_vnode = |key: &[u8]| key.len() <= KEY_BYTES_MAX && vnode_of(token_of(key), common.node.vnodes) == scan.vnode;
         let after = match scan.cursor {
             [] => None,
@@ -534,27 +546,26 @@ impl Task<'_> {
             }
         };
         let limit = if scan.limit == 0 { SCAN_ENTRIES_MAX } else { (scan.limit as usize).min(SCAN_ENTRIES_MAX) };
-        let Some(_room) = self.room(CHUNK_BYTES * 8).await else { return Ok(()) };
-        let coordinator = || shard.cluster.as_ref().filter(|cluster| !cluster.reads_here(self.request, common.first_token(scan.vnode)));
-        let (mut page, now_ms) = loop {
-            if let Some(cluster) = coordinator() {
-                let page = cluster.quorum_scan(self.request, &Scan { limit: limit as u32, ..*scan }, after, self.deadline).await?;
-                break (page, shard.now_ms());
+        let scan = &Scan { limit: limit as u32, ..*scan };
+        let mut room_bytes = if let Origin::Core { room, .. } = self.ticket.origin { room.max(PAGE_BYTES_GUESS) } else { PAGE_BYTES_GUESS };
+        // A page with a large value is read again if the client has no room for it.
+        let (page, now_ms) = loop {
+            let Some(room) = self.room(room_bytes).await else { return Ok(()) };
+            let Some((mut page, now_ms)) = self.page(scan, after).await? else { return Ok(()) };
+            if scan.with_values {
+                fit_into_frame(&mut page);
             }
-            let _permit = common.admit.read(CHUNK_BYTES * 16).await;
-            if self.too_late() {
-                return Ok(());
-            }
-            let now_ms = shard.now_ms();
-            let page = common.engine.scan(self.request.namespace, scan.vnode, after, (limit, scan.with_values), now_ms).await?;
-            // The vnode may have left this node meanwhile.
-            if coordinator().is_none() {
+            drop(room);
+            let bytes: usize = page.entries.iter().map(|entry| entry.value.len()).sum();
+            let has_room = || match &self.ticket.origin {
+                Origin::Connection(conn) => conn.try_cover(bytes).is_some(),
+                _ => bytes <= self.ticket.room(),
+            };
+            if bytes <= room_bytes + 2 * LARGE_VALUE_BYTES || has_room() {
                 break (page, now_ms);
             }
+            room_bytes = bytes;
         };
-        if scan.with_values {
-            fit_into_frame(&mut page);
-        }
         let entries = page.entries.iter().map(|entry| ScanEntry {
             key: &entry.key,
             version: entry.version,
@@ -564,6 +575,27 @@ impl Task<'_> {
         let cursor = page.next.as_deref().map(|key| if key.is_empty() { AFTER_EMPTY_KEY } else { key }).unwrap_or_default();
         self.show(page.settled, &Reply::Page(Page { cursor, entries: entries.collect::<Vec<_>>().into() }));
         Ok(())
+    }
+
+    /// A page, and the time of its reading. `None`, and answered: the client waits no more.
+    async fn page(&self, scan: &Scan<'_>, after: Option<&[u8]>) -> Result<Option<(store_scan::Page, u64)>, Trouble> {
+        let (shard, common) = (self.shard, &self.shard.common);
+        let coordinator = || shard.cluster.as_ref().filter(|cluster| !cluster.reads_here(self.request, common.first_token(scan.vnode)));
+        loop {
+            if let Some(cluster) = coordinator() {
+                return Ok(Some((cluster.quorum_scan(self.request, scan, after, self.deadline).await?, shard.now_ms())));
+            }
+            let _permit = common.admit.read(CHUNK_BYTES * 16).await;
+            if self.too_late() {
+                return Ok(None);
+            }
+            let (now_ms, wanted) = (shard.now_ms(), (scan.limit as usize, scan.with_values));
+            let page = common.engine.scan(self.request.namespace, scan.vnode, after, wanted, now_ms).await?;
+            // The vnode may have left this node meanwhile.
+            if coordinator().is_none() {
+                return Ok(Some((page, now_ms)));
+            }
+        }
     }
 
     async fn make_namespace(&self, spec: &NamespaceSpec<'_>) -> Result<(), Trouble> {

@@ -262,7 +262,7 @@ impl Shard {
         let deadline = self.common.deadline(request.deadline_ms);
         match execute::execute(self, &ticket, request, token) {
             Progress::Done => {}
-            Progress::Wait => perform::spawn(self, ticket, form, body.to_vec(), deadline),
+            Progress::Wait => perform::spawn(self, ticket, form, body, deadline),
             Progress::WaitTurn { bytes } => self.wait_turn(ticket, (form, body), token, deadline, bytes),
         }
     }
@@ -270,7 +270,7 @@ impl Shard {
     /// Queues a write until flushes and compactions have caught up.
     fn wait_turn(self: &Rc<Shard>, ticket: Ticket, (form, body): (Form, &[u8]), token: Token, deadline: Mono, bytes: usize) {
         let Some(guard) = self.common.locks.share(token) else {
-            return perform::spawn(self, ticket, form, body.to_vec(), deadline);
+            return perform::spawn(self, ticket, form, body, deadline);
         };
         if !self.common.admit.begin() {
             return self.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);

@@ -1,18 +1,20 @@
-//! Values that are larger than a node's account are put at all nodes at once (rule O1).
+//! Values that are larger than a node's account are put and read at all nodes at once (rule O1).
 
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
-use crate::cluster::{Run, STUCK, address};
+use crate::cluster::{Run, STUCK, VNODES, address};
+use ringkv_base::record::{token_of, vnode_of};
 use ringkv_client::{Answer, ClientError};
 use ringkv_io::executor::signal::all;
 use ringkv_io::executor::wakers::Wakers;
 use ringkv_io::memory::ledger::HeapLedger;
 use ringkv_io::sim::Faults;
 use ringkv_io::{Class, Io, SocketAddr};
-use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, Put, WriteOptions};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Level, LevelsAsked, MultiPut, Put, PutItem, Scan, WriteOptions};
 use std::time::Duration;
 
 const VALUE_BYTES: usize = 4 << 20;
+const KEYS: u8 = 4;
 
 /// A memtable has the size of a value, as with 128 MiB and the largest values.
 fn started() -> Run {
@@ -65,6 +67,68 @@ fn a_node_holds_a_few_copies_however_many_clients_put_and_each_replica_gets_each
     let copies = Vec::from_iter(nodes.iter().map(|machine| heap.of(machine.0).peak_bytes / VALUE_BYTES));
     assert!(copies.iter().all(|copies| (3..=9).contains(copies)), "{copies:?}");
     (0..9).try_for_each(|client| (0..3).try_for_each(|node| check_copy(&mut run, node, client)))
+}
+
+/// Sends each kind of request that carries the value of a key, and begins with the client's own kind.
+async fn ask_in_all_ways(io: Io, node: SocketAddr, client: u8) -> Result<(), String> {
+    let (mut quiet, key, write) = (Quiet::open(io, node).await?, &[client % KEYS][..], WriteOptions::default());
+    quiet.set_levels(LevelsAsked::both(Level::Quorum));
+    quiet.set_patience(Duration::from_secs(20));
+    let value = &value_of(key[0])[..];
+    let mut commands = [
+        Command::Get { key },
+        Command::Put(Put { key, value, ttl_ms: 0, condition: Condition::Always, write }),
+        Command::MultiGet { keys: vec![key].into() },
+        Command::MultiPut(MultiPut { items: vec![PutItem { key, value, ttl_ms: 0 }].into(), write }),
+        Command::Scan(Scan { vnode: vnode_of(token_of(key), VNODES), cursor: b"", limit: 0, with_values: true }),
+        Command::Persist { key, write },
+        Command::Ttl { key },
+    ];
+    commands.rotate_left(usize::from(client) % 7);
+    for command in commands {
+        let is_right = match quiet.ask(FIRST_NAMESPACE, command).await?.map_err(|error| error.to_string())? {
+            Answer::Value(found) => found.value == value,
+            Answer::Values(found) => matches!(&found[..], [Some((_, found))] if found == value),
+            Answer::Page(page) => matches!(&page.entries[..], [first] if first.value == Some(value_of(first.key[0]))),
+            other => matches!(other, Answer::Done(_) | Answer::Ttl(None)),
+        };
+        is_right.then_some(()).ok_or_else(|| format!("client {client} has got a wrong answer"))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_node_holds_a_few_copies_whatever_its_clients_ask() -> Result<(), String> {
+    let mut run = started();
+    let (nodes, heap) = (Vec::from_iter(run.nodes[..3].iter().map(|node| node.machine)), HeapLedger::open());
+    let first = address(nodes[0]);
+    for key in 0..KEYS {
+        run.converse("writing", move |io| put(io, first, key, 1))?.map_err(|error| error.to_string())?;
+    }
+    let clients = Vec::from_iter((0..15).zip(nodes.iter().cycle().map(|machine| address(*machine))));
+    let ask = |io: Io| async move { Ok(all(clients.into_iter().map(|(at, node)| ask_in_all_ways(io.clone(), node, at)).collect()).await) };
+    run.converse("asking", ask)?.into_iter().collect::<Result<(), String>>()?;
+    let copies = Vec::from_iter(nodes.iter().map(|machine| heap.of(machine.0).peak_bytes / VALUE_BYTES));
+    // An upload, a waiting put, three replies, a gathered value and its hedge, three of the replica, and one in a sealed memtable.
+    assert!(copies.iter().all(|copies| (3..=11).contains(copies)), "{copies:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_multi_get_of_too_many_large_values_is_refused_before_it_has_read_them_all() -> Result<(), String> {
+    let mut run = started();
+    let (first, heap) = (run.nodes[0].machine, HeapLedger::open());
+    run.converse("writing", move |io| put(io, address(first), 0, 1))?.map_err(|error| error.to_string())?;
+    let answer = run.converse("reading", move |io| async move {
+        let mut quiet = Quiet::open(io, address(first)).await?;
+        quiet.set_patience(Duration::from_secs(20));
+        quiet.ask(FIRST_NAMESPACE, Command::MultiGet { keys: vec![&[0][..]; 32].into() }).await
+    })?;
+    assert!(matches!(answer, Err(ClientError::Failed { code: ErrorCode::TooLarge, .. })), "{:?}", answer.err());
+    assert!(heap.of(first.0).peak_bytes < 8 * VALUE_BYTES, "{}", heap.of(first.0).peak_bytes);
+    Ok(())
 }
 
 #[test]
