@@ -27,7 +27,8 @@
 #                                  owner (three cores of docs/operations/sizing.md at their full size, beside bare servers and
 #                                  Kvrocks; 55 GB of disk, nearly an hour; the limit on Kvrocks's memory needs root),
 #                                  heal (six nodes scrub, and mend flipped bits), tenants (a polite one beside one that floods),
-#                                  overload (three nodes at up to five times their highest rate; draws target/figures/overload.svg),
+#                                  overload (three nodes at up to five times their highest rate; draws target/figures/overload.svg;
+#                                  its parts are overload-rates, -namespaces and -tiny),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #   scripts/bench.sh figures [ROW...]

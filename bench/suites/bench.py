@@ -16,7 +16,7 @@ from . import (
     bench_apps, bench_backup, bench_clients, bench_cluster, bench_cold, bench_commands, bench_cores, bench_crowds, bench_disk,
     bench_earlier, bench_fleet, bench_groups, bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_memcached,
     bench_node, bench_overview, bench_overwrite, bench_redis, bench_route, bench_spread, bench_tail, feed, feed_regions, figures, heal,
-    overload, owner, regions, tenants,
+    overload, overload_memory, owner, regions, tenants,
 )
 from .measure import LOAD_CPU, NODE_CPU, SCALE, WORK
 from .report import result, results, say, table
@@ -37,7 +37,8 @@ ROWS: Rows = {
     **named(bench_cluster.cluster, bench_cluster.strict, bench_cluster.conflicts, bench_cluster.partitions),
     **named(bench_disk.share, bench_node.knobs, bench_larger.larger, bench_redis.tls, bench_growing.growing, bench_memcached.memcached),
     **named(bench_instructions.instructions, bench_overview.overview, bench_commands.commands, owner.owner, heal.heal),
-    "overload": overload.overload,
+    "overload-rates": overload.overload,
+    **named(overload_memory.namespaces, overload_memory.tiny, prefix="overload-"),
     "tenants": tenants.tenants,
     "redis": bench_redis.redis_port,
     "import": partial(bench_import.run, []),
