@@ -2,6 +2,7 @@
 //! then sets the size of its memtables and caches. An engine with a fixed budget only makes room for large values.
 
 use crate::store::SEALED_MAX;
+use crate::wal::log::Log;
 use crate::{Engine, EngineConfig};
 use ringkv_io::executor::signal::race;
 use ringkv_io::host;
@@ -12,6 +13,8 @@ use std::time::Duration;
 /// The smallest memtable is 1 / this of the largest, and no smaller than `MEMTABLE_BYTES_MIN`.
 const MEMTABLE_PART: usize = 16;
 const MEMTABLE_BYTES_MIN: usize = 1 << 20;
+/// Two full groups keep the disk busy.
+const LOG_QUEUE_BYTES_MIN: usize = 2 * ringkv_base::limits::POOL_BUFFER_BYTES_MAX;
 /// A cache shrinks by this much before other tasks run.
 pub(crate) const SHRINK_BYTES: usize = 256 * 1024;
 /// The allocator keeps at most so much of the blocks that a shrinking cache frees. Large values cannot use that memory.
@@ -95,6 +98,14 @@ impl Engine {
             mems.sealed.is_empty() || held_bytes + 2 * bytes <= (SEALED_MAX + 1) * self.memtable_bytes()
         };
         core.progress.until(|| fits() || !core.takes_writes()).await;
+    }
+
+    /// Whether the records that wait for the engine's own log have used up their memory. Writers wait while this is true.
+    #[inline]
+    pub fn is_log_behind(&self) -> bool {
+        let core = &self.core;
+        let bytes_max = (core.config.memtable_bytes / 2).max(LOG_QUEUE_BYTES_MIN);
+        matches!(&core.wal, Log::Own(wal) if wal.pending_bytes() > bytes_max) && core.takes_writes()
     }
 
     /// The size of one memtable now.

@@ -1,6 +1,6 @@
 //! The pace of a core's writes: a token bucket whose rate the engine gives, and a line of those who wait for it, first come first served.
 //!
-//! While flushes and merges keep up there is no rate and nobody waits. Else a write is carried out in its connection's turn as long as
+//! While the disk keeps up with its work there is no rate and nobody waits. Else a write is carried out in its connection's turn as long as
 //! there is credit and nobody waits; the others take their place in the line, in the order in which they came, and the shard lets them in
 //! as credit comes back, some at the end of each of the core's turns: a task would have to wait for its own turn behind all others of a
 //! full core. A large write goes in with whatever credit there is, and those behind it wait for the rest.
@@ -130,7 +130,7 @@ impl<W: Later> Pace<W> {
 
     fn look(&self, now: Mono, engine: &Engine) {
         if !self.is_over.get() {
-            self.refill(now, engine.write_rate(), engine.is_behind() || self.is_paused.get());
+            self.refill(now, engine.write_rate(), engine.is_behind() || engine.is_log_behind() || self.is_paused.get());
         }
     }
 

@@ -131,6 +131,26 @@ fn a_multi_get_of_too_many_large_values_is_refused_before_it_has_read_them_all()
     Ok(())
 }
 
+/// Overwrites do not fill a memtable, so no flush holds them up.
+#[test]
+#[ignore = "full tier"]
+fn a_replica_with_a_slow_disk_queues_little_for_its_log() -> Result<(), String> {
+    let mut run = started();
+    let (first, slow, heap) = (address(run.nodes[0].machine), run.nodes[2].machine, HeapLedger::open());
+    run.world.faults(slow, |faults| faults.sync_us = 500_000);
+    run.converse("writing", move |io| async move {
+        let (mut quiet, value, write) = (Quiet::open(io, first).await?, &vec![7; 256 << 10][..], WriteOptions::default());
+        for _ in 0..200 {
+            quiet
+                .insist(FIRST_NAMESPACE, || Command::Put(Put { key: b"key", value, ttl_ms: 0, condition: Condition::Always, write }))
+                .await?;
+        }
+        Ok(())
+    })?;
+    assert!(heap.of(slow.0).peak_bytes < 3 * VALUE_BYTES, "{}", heap.of(slow.0).peak_bytes);
+    Ok(())
+}
+
 #[test]
 #[ignore = "full tier"]
 fn a_node_that_freezes_in_the_middle_of_a_value_keeps_no_other_from_its_replicas() -> Result<(), String> {
