@@ -24,7 +24,8 @@ use crate::topology::founding;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{CORES_MAX, NODES_MAX, VNODES_DEFAULT};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The owner of a log calls `note_log` at most this long after the log has grown.
@@ -35,8 +36,8 @@ const CHAIN_MAX: usize = 1024;
 const FOLDERS_MAX: usize = 2 * NODES_MAX;
 /// An introduction has at most so many lives of its receiver.
 const INTRODUCED_MAX: usize = 64;
-/// A folder has at most a log for each core, and one for each group.
-const LOGS_MAX: usize = CORES_MAX + VNODES_DEFAULT as usize;
+/// A folder has at most a log and a manifest for each core, and a log for each group.
+const LOGS_MAX: usize = 2 * CORES_MAX + VNODES_DEFAULT as usize;
 /// The bound of a stored record.
 pub const RECORD_BYTES_MAX: usize = 7 * 8 + (CHAIN_MAX + LOGS_MAX) * 16 + FOLDERS_MAX * 48;
 /// The name of a folder that had data before it had a chain. It may be a copy of any folder of its node.
@@ -102,16 +103,20 @@ struct Witnessed {
 pub enum Log {
     Replica(GroupId),
     Core(u16),
+    /// A core's manifest is the only record of the tables that a move has brought. Its length is `Engine::ingested`.
+    Manifest(u16),
 }
 
 /// The keys of the cores' logs begin here.
 const CORE_KEYS: u64 = 1 << 16;
+const MANIFEST_KEYS: u64 = 2 * CORE_KEYS;
 
 impl Log {
     fn key(self) -> u64 {
         match self {
             Log::Replica(group) => group.into(),
             Log::Core(core) => CORE_KEYS + u64::from(core),
+            Log::Manifest(core) => MANIFEST_KEYS + u64::from(core),
         }
     }
 }
@@ -209,7 +214,11 @@ impl Record {
 
     /// The logs whose lengths are known.
     pub fn logs(&self) -> impl Iterator<Item = Log> + '_ {
-        self.logs.keys().map(|key| key.checked_sub(CORE_KEYS).map_or(Log::Replica(*key as GroupId), |core| Log::Core(core as u16)))
+        self.logs.keys().map(|&key| match key {
+            ..CORE_KEYS => Log::Replica(key as GroupId),
+            CORE_KEYS..MANIFEST_KEYS => Log::Core((key - CORE_KEYS) as u16),
+            MANIFEST_KEYS.. => Log::Manifest((key - MANIFEST_KEYS) as u16),
+        })
     }
 
     /// Whether a log has had more than what was found of it in this layout. A start must ask before it moves the data to other cores or
@@ -476,11 +485,20 @@ impl Standing {
 
 /// The standing of a node, for all its cores.
 #[derive(Debug, Default)]
-pub struct SharedStanding(Mutex<Standing>);
+pub struct SharedStanding {
+    standing: Mutex<Standing>,
+    /// The record lags, so witnesses could not tell later copies of the folder apart. The node's logs wait meanwhile.
+    pub holds_logs: Arc<AtomicBool>,
+}
 
 impl SharedStanding {
     pub fn lock(&self) -> MutexGuard<'_, Standing> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Says whether a write of the record has failed or takes long. That matters only in a life that has met a witness.
+    pub fn set_lagging(&self, is_lagging: bool) {
+        self.holds_logs.store(is_lagging && self.lock().served == Served::WithPeers, Relaxed);
     }
 }
 

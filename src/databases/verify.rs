@@ -32,6 +32,7 @@ pub async fn verify(io: &Io, data: &Path, report: &mut FolderReport) -> Result<(
         verify_collections(io, data, &|_| Ok(()), report).await?;
         let find = |log, generation| match log {
             Log::Replica(group) => Some((log_of(data, group), replicas.get(&group).copied().unwrap_or(NOTHING))),
+            Log::Manifest(_) => None,
             Log::Core(core) => {
                 let name = shard_name(generation, core);
                 report.last_records.get(&name).map(|&last| (data.join(name), Found { last, ..NOTHING }))

@@ -18,7 +18,7 @@ mod deltas_tests;
 pub mod fields;
 pub(crate) mod frozen;
 pub(crate) mod horizon;
-pub(crate) mod ingest;
+pub mod ingest;
 pub(crate) mod journal;
 pub(crate) mod keep;
 pub mod marks;
@@ -269,6 +269,8 @@ pub(super) struct Core {
 
 #[derive(Default)]
 pub(super) struct Counters {
+    /// See `Engine::ingested`.
+    pub(super) ingested: Cell<Option<u64>>,
     pub(super) peeks: Cell<u64>,
     pub(super) peek_misses: Cell<u64>,
     pub(super) reads: Cell<u64>,

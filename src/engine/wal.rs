@@ -49,7 +49,7 @@ const SPARE_PAYLOADS_MAX: usize = 2;
 const FRAME_BYTES: usize = 10;
 /// The pause before another try to create a segment on a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
-/// The pause before another try to write a group to a full disk.
+/// The pause before another try to write a group, on a full disk or while the node holds its logs.
 const GROUP_RETRY: Duration = Duration::from_millis(20);
 /// A log that cannot grow counts as full at this share of its blocks, because the end of a segment may be too short for a group.
 const FULL_PART: f64 = 0.9;
@@ -594,6 +594,9 @@ impl Inner {
         while let Some(launch) = self.next_launch().await {
             let last = launch.head.last();
             let ceiling = launch.ceiling;
+            if self.io.are_logs_held() && !self.await_release().await {
+                break;
+            }
             match self.write_when_there_is_room(&launch).await {
                 Ok(bytes) => self.done(last, ceiling, bytes),
                 Err(error) => {
@@ -610,6 +613,15 @@ impl Inner {
         following.await;
         self.state.borrow_mut().ended = true;
         self.progress.raise();
+    }
+
+    /// Waits while the node holds its logs. Returns false if this log has stopped meanwhile.
+    async fn await_release(&self) -> bool {
+        let runs = || self.state.borrow().stopped.is_none();
+        while self.io.are_logs_held() && runs() && !self.state.borrow().closing && !self.io.is_shutting_down() {
+            self.io.sleep(GROUP_RETRY).await;
+        }
+        runs()
     }
 
     async fn write_when_there_is_room(&self, launch: &Launch) -> std::io::Result<u64> {

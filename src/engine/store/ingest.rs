@@ -2,20 +2,36 @@
 //!
 //! The table passes the log and the memtables. It joins a run of level 1 that has nothing in its range, so the runs stay few. Cells
 //! are joined by their versions, and therefore the order of runs does not matter.
+//!
+//! So no log shows that an older manifest lacks such a table. The number of the manifest's next run does: it never falls, and leaps with
+//! each such table. It is the manifest's *mark*.
 
+use crate::format::Identity;
 use crate::format::manifest::{Edit, Level, TableRecord};
+use crate::lsm::manifest;
 use crate::lsm::tables::{NewTable, Output, Tables, or_full};
 use crate::store::batch::Admission;
 use crate::store::bulk::Alone;
 use crate::table::{Cause, breathe};
 use crate::{Batch, Engine, EngineError};
 use ringkv_base::record::Record;
-use ringkv_io::Boxed;
+use ringkv_io::{Boxed, Io};
+use std::path::Path;
 
 /// Several such tables are written at a time, so each has 1 / this of the usual size.
 const TABLE_PART: u64 = 4;
 /// Less than 1 / this of the usual size is not worth a table.
 const WORTH_PART: u64 = 64;
+/// A start on an older manifest begins far fewer runs than this before it is checked.
+const MARK_LEAP: u64 = 1 << 16;
+
+/// The mark of the manifest in a shard's folder.
+///
+/// # Errors
+/// Damage; of the disk.
+pub fn mark_in<'a>(io: &'a Io, dir: &'a Path, identity: Identity) -> Boxed<'a, Result<u64, EngineError>> {
+    Box::pin(async move { Ok(manifest::load(io, dir, identity).await?.0.next_run) })
+}
 
 /// A table that is being written. Call `add` until it `is_full`, and then `show`. After an error of `add`, call `abandon`.
 pub struct Ingest<'e> {
@@ -26,6 +42,16 @@ pub struct Ingest<'e> {
 }
 
 impl Engine {
+    /// The manifest's mark.
+    pub fn ingest_mark(&self) -> u64 {
+        self.core.tables.manifest().state().next_run
+    }
+
+    /// The durable mark of the last table that was shown since the start.
+    pub fn ingested(&self) -> Option<u64> {
+        self.core.counters.ingested.get()
+    }
+
     /// Whether a stream of copies that has brought this much should go on with `ingest`.
     pub fn is_worth_ingesting(&self, bytes: u64) -> bool {
         bytes >= self.core.config.table_bytes_max / WORTH_PART
@@ -104,7 +130,10 @@ impl<'e> Ingest<'e> {
                 let _turn = core.tables.expiry().turn().await;
                 new.record.run = core.tables.run_with_room_for(&new.record);
                 core.tables.stats().note_written(Cause::Move, new.record.bytes);
-                core.checked(core.tables.adopt(vec![Edit::AddTable(new.record.clone())], vec![new], 0).await)?;
+                let mark = self.engine.ingest_mark() + MARK_LEAP;
+                let edits = vec![Edit::AddTable(new.record.clone()), Edit::Numbers { table: 0, run: mark }];
+                core.checked(core.tables.adopt(edits, vec![new], 0).await)?;
+                core.counters.ingested.set(Some(mark));
             }
             core.progress.raise();
             Ok(())

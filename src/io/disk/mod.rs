@@ -3,6 +3,7 @@
 pub mod budget;
 pub mod draft;
 pub mod folder;
+mod gate;
 pub mod private;
 pub mod recording;
 pub mod trouble;

@@ -5,10 +5,12 @@ use super::standing::{POSITION_EVERY, read};
 use crate::cluster::Cluster;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{BLOCK_BYTES, STANDING_VERSION};
-use ringkv_cluster::standing::{Found, Log, Moment, NOTE_EVERY};
+use ringkv_cluster::standing::{Found, Log, Moment, NOTE_EVERY, Record};
 use ringkv_engine::EngineError;
 use ringkv_engine::folder::recover::{NodeStore, remove_all, shard_name};
+use ringkv_engine::format::Identity;
 use ringkv_engine::in_place::{InPlace, LIFE};
+use ringkv_engine::store::ingest;
 use ringkv_io::executor::signal::race;
 use ringkv_io::{Boxed, Io};
 use ringkv_peers::bridge::log_of;
@@ -25,8 +27,12 @@ const LOG_WAS_LONGER: Malformed =
 /// `STANDING` and the cores may be the older part, so it is not enough to stop that replica.
 pub fn check_layout<'a>(cluster: &'a Cluster, data: &'a Path, layout: &NodeStore, last: u64) -> Boxed<'a, Result<(), EngineError>> {
     let (generation, logs) = layout.previous_logs().unwrap_or_else(|| (layout.generation(), [(0, last)].into()));
+    let (identity, has_moved) = (layout.identity(), generation != layout.generation());
     Box::pin(async move {
         let (_, Some(record)) = read(&cluster.io, data).await? else { return Ok(()) };
+        if has_moved {
+            check_manifests(&cluster.io, data, &record, (cluster.key.restores(), generation), identity).await?;
+        }
         let of_cores = logs.into_iter().map(|(core, last)| (Log::Core(core), data.join(shard_name(generation, core)), last));
         let of_replica = |log| if let Log::Replica(group) = log { Some((log, log_of(data, group), u64::MAX)) } else { None };
         for (log, dir, last) in of_cores.chain(record.logs().filter_map(of_replica)) {
@@ -43,12 +49,33 @@ pub fn check_layout<'a>(cluster: &'a Cluster, data: &'a Path, layout: &NodeStore
     })
 }
 
+/// Checks the manifests of a layout whose engines do not run. A running one is checked by `check_log`.
+async fn check_manifests(
+    io: &Io,
+    data: &Path,
+    record: &Record,
+    (restores, generation): (u16, u64),
+    of: Identity,
+) -> Result<(), EngineError> {
+    for log in record.logs() {
+        let (Log::Manifest(core), nothing) = (log, Found { last: 0, life: None }) else { continue };
+        let (dir, lacks) = (data.join(shard_name(generation, core)), |found| record.has_had_more(restores, generation, log, found));
+        if lacks(nothing) && lacks(Found { last: ingest::mark_in(io, &dir, of).await?, ..nothing }) {
+            return refuse_log(io, &dir);
+        }
+    }
+    Ok(())
+}
+
 /// Call it after `Keeper::open`, and before the log in `dir` is used. The log names this life from then on.
 ///
 /// # Errors
 /// Damage: the log has had more than its `last` record, or is of another copy of the folder. Of the disk, unless it is only full.
 pub fn check_log<'a>(cluster: &'a Cluster, log: Log, dir: &'a Path, last: u64) -> Boxed<'a, Result<(), EngineError>> {
     Box::pin(async move {
+        if let Log::Core(core) = log {
+            check_part(cluster, Log::Manifest(core), dir, Found { last: cluster.engine.ingest_mark(), life: None })?;
+        }
         let (mut file, life) = read_life(&cluster.io, dir).await?;
         let written = match check_part(cluster, log, dir, Found { last, life })? {
             Some(own) if life == Some(own) => return Ok(()),
@@ -87,7 +114,7 @@ pub async fn verify(io: &Io, data: &Path, find: &dyn Fn(Log, u64) -> Option<(Pat
             return refuse_log(io, &dir);
         }
     }
-    Ok(())
+    check_manifests(io, data, &record, (layout.restores(), layout.generation()), layout.identity()).await
 }
 
 async fn read_life(io: &Io, dir: &Path) -> Result<(InPlace, Option<Moment>), EngineError> {
@@ -110,11 +137,13 @@ pub fn note_log(cluster: &Cluster, log: Log, durable: u64) {
     }
 }
 
-/// Each core runs it for its own log.
+/// Each core runs it for its own log and manifest.
 pub(crate) async fn keep_noting_log(cluster: Rc<Cluster>) {
+    cluster.io.hold_logs_by(&cluster.standing.holds_logs);
     while !cluster.is_ending() {
         let durable = cluster.engine.durable();
         note_log(&cluster, Log::Core(cluster.core()), durable);
+        cluster.engine.ingested().into_iter().for_each(|mark| note_log(&cluster, Log::Manifest(cluster.core()), mark));
         let has_grown = async {
             // A log that has stopped reports that itself.
             drop(cluster.engine.wait_durable(durable + 1).await);

@@ -15,7 +15,7 @@ use ringkv_cluster::standing::{Log, News, RECORD_BYTES_MAX, Record, Served, SetB
 use ringkv_cluster::topology::{Topology, words};
 use ringkv_engine::EngineError;
 use ringkv_engine::in_place::{HEAD_BYTES, InPlace, STANDING};
-use ringkv_io::disk::trouble::is_of_the_medium;
+use ringkv_io::disk::trouble::is_out_of_files;
 use ringkv_io::executor::signal::{all, race};
 use ringkv_io::{Boxed, Class, Io, SocketAddr};
 use ringkv_peers::dial::ask_witness;
@@ -46,7 +46,9 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How long a start tries to have its renewal decided.
 const RENEWAL_MAX: Duration = Duration::from_secs(2);
-/// After so many failed writes of the record, the node acknowledges nothing more. Its witnesses could not tell later copies apart.
+/// The node's logs wait while the record's write has failed, or has taken this long. Its witnesses could not tell later copies apart.
+const WRITE_MAX: Duration = POSITION_EVERY;
+/// After so many failures that are of the disk, the node acknowledges nothing until it is restarted.
 const FAILURES_MAX: u32 = 3;
 
 /// Call `open` before anything else is stored, and then `check` and `start`, before any link is wanted.
@@ -138,6 +140,25 @@ impl Keeper {
         store(&self.cluster, &mut self.file).await
     }
 
+    /// Stores the record, and holds the logs while it lags.
+    async fn store_in_time(&mut self) -> Result<(), EngineError> {
+        let cluster = self.cluster.clone();
+        let mut storing = std::pin::pin!(self.store());
+        let stored = match cluster.io.within(WRITE_MAX, storing.as_mut()).await {
+            Some(stored) => stored,
+            None => {
+                cluster.standing.set_lagging(true);
+                storing.await
+            }
+        };
+        cluster.standing.set_lagging(stored.is_err());
+        if stored.as_ref().is_err_and(EngineError::is_disk_full) {
+            // A log that waits cannot find that out, and give up the reserve.
+            cluster.engine.note_disk_full();
+        }
+        stored
+    }
+
     /// A disk that hangs must not keep a refused node running. So the writes run beside the wait for a refusal.
     async fn keep(mut self) -> InPlace {
         let cluster = self.cluster.clone();
@@ -160,18 +181,20 @@ impl Keeper {
     async fn keep_storing(&mut self) {
         let cluster = self.cluster.clone();
         let (mut next_at, mut news_at, mut turn, mut failures) = (cluster.io.now(), cluster.io.now(), cluster.me as usize, 0);
+        let mut has_failed = false;
         while !cluster.is_ending() {
             let now = cluster.io.now();
             let (is_time, news) = (now >= next_at, if now >= news_at { cluster.standing.lock().take_news() } else { None });
-            if is_time || news.is_some() || cluster.standing.lock().is_due() {
-                let stored = self.store().await;
+            if is_time || news.is_some() || has_failed || cluster.standing.lock().is_due() {
+                let stored = self.store_in_time().await;
+                has_failed = stored.is_err();
                 failures = if stored.as_ref().is_err_and(is_of_the_disk) { failures + 1 } else { 0 };
                 if let Err(error) = stored {
                     let why = format!("{STANDING} cannot be written: {}", error.explain());
                     if failures == FAILURES_MAX {
                         return cluster.node.lose_folder(&format!("{why}; check the disk and restart, or replace the node"));
                     }
-                    cluster.notice(0, STANDING, || format!("{why}; so no node that has restarted gets a link"));
+                    cluster.notice(0, STANDING, || format!("{why}; so writes wait, and no node that has restarted gets a link"));
                     cluster.io.sleep(ERROR_PAUSE).await;
                     if failures > 0 {
                         continue;
@@ -200,7 +223,7 @@ impl Keeper {
 
 /// A lack of room or of file descriptors ends by itself, and this does not.
 fn is_of_the_disk(error: &EngineError) -> bool {
-    matches!(error, EngineError::Io(error) if is_of_the_medium(error))
+    !error.is_disk_full() && !matches!(error, EngineError::Io(error) if is_out_of_files(error))
 }
 
 async fn store(cluster: &Cluster, file: &mut InPlace) -> Result<(), EngineError> {

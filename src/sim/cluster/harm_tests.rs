@@ -4,7 +4,7 @@ use super::cancel_tests::ask_first_node;
 use super::hardships::Keys;
 use super::losses::create;
 use super::two_copies::{Roles, WITNESSED};
-use super::{COMPARED, Run, STUCK, address};
+use super::{COMPARED, Run, STUCK, VNODES, address};
 use crate::checks::final_look::Quiet;
 use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::air::Air;
@@ -149,6 +149,45 @@ fn any_file_or_folder_is_set_back() {
 #[ignore = "full tier"]
 fn a_node_stops_if_all_but_its_replicas_is_from_before_its_last_start() {
     assert!(set_back(&["g-s/", "tables/", "STANDING"], false, true));
+}
+
+/// A move writes most of a large vnode straight into tables, so no log has those keys.
+#[test]
+#[ignore = "full tier"]
+fn a_manifest_from_before_a_move_is_refused_at_each_start_and_with_other_cores() {
+    let mut run = Run::without_faults(1, None, 4, 1);
+    run.found_with(3, VNODES);
+    (0..4).for_each(|node| run.start(node));
+    assert!(run.await_ready());
+    let (world, machine, first) = (run.world.clone(), run.nodes[3].machine, address(run.nodes[0].machine));
+    let fill = async move |io| {
+        let (mut quiet, value, write) = (Quiet::open(io, first).await?, &[7; 20_000][..], WriteOptions::default());
+        for key in (0..450).map(|number| format!("{{{}}}{number}", number % 3).into_bytes()) {
+            quiet
+                .insist(FIRST_NAMESPACE, || Command::Put(Put { key: &key, value, ttl_ms: 0, condition: Condition::Always, write }))
+                .await?;
+        }
+        Ok(())
+    };
+    run.converse("writing", fill).unwrap();
+    world.remember_disk(machine);
+    run.look_at_operator();
+    run.start_operator();
+    run.order_join(3);
+    run.await_moves().unwrap();
+    run.fall(3, false);
+    let manifest = world.tree(machine).into_keys().find(|path| path.starts_with("/data0/g1-s0/MANIFEST")).unwrap();
+    world.put_back(machine, Path::new(&manifest)).unwrap();
+    run.note_harm(3, manifest, Harm::SetBack);
+    for cores in [2, 1, 1] {
+        run.outcome.timeline.clear();
+        run.nodes[3].cores = cores;
+        run.start(3);
+        world.run_for(COMPARED);
+        run.look_after_nodes();
+        assert!(run.outcome.timeline.iter().any(|line| line.contains("its log was longer")), "{cores}: {:#?}", run.outcome.timeline);
+    }
+    world.end();
 }
 
 /// `LOG-END` does not have these writes yet, and `STANDING` has. With other cores, the node begins new logs.

@@ -8,7 +8,8 @@ use crate::faults::folders::{ALARM, HEALED, SET_BACK};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_client::{Answer, ClientError};
 use ringkv_runtime::users::NO_USERS_YET;
-use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
+use ringkv_wire::command::{Command, Condition, Delete, Put, WriteOptions};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -129,6 +130,26 @@ fn a_node_acknowledges_nothing_more_if_it_cannot_raise_its_position() {
     run.world.run_for(Duration::from_millis(1500));
     let registry = &run.nodes[OLD].life.as_ref().expect("it runs").plan.registry;
     assert!(registry.lost().is_some_and(|why| why.contains("STANDING")) && registry.stopped_threads().len() == 2);
+    run.world.end();
+}
+
+/// The file cannot be made again on a full disk, while the log has its room already.
+#[test]
+fn a_node_acknowledges_nothing_while_it_has_no_room_to_raise_its_position() {
+    let mut run = Run::without_faults(1, None, 3, 2);
+    start(&mut run, &[OLD, WITNESS, ABSENT]);
+    run.fall(ABSENT, true);
+    let (machine, node) = (run.nodes[OLD].machine, address(run.nodes[WITNESS].machine));
+    run.world.set_capacity(machine, 0);
+    run.world.lose(machine, Path::new("/data0/STANDING")).unwrap();
+    let deletes = |run: &mut Run| {
+        run.world.run_for(Duration::from_secs(1));
+        let delete = Command::Delete(Delete { key: KEY, condition: Condition::Always, write: WriteOptions::default() });
+        run.converse("deleting", async move |io| Quiet::open(io, node).await?.ask(FIRST_NAMESPACE, delete).await).unwrap().is_ok()
+    };
+    assert!(!deletes(&mut run));
+    run.world.set_capacity(machine, 1 << 40);
+    assert!(deletes(&mut run));
     run.world.end();
 }
 
