@@ -33,6 +33,7 @@ use ringkv_peers::witness::Gate;
 use ringkv_runtime::answers::shown_after;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
+use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -95,6 +96,9 @@ impl Cluster {
         later: impl FnOnce() -> (Ticket, Mono),
     ) -> Option<(Message<'static>, Receipt)> {
         let place = incoming.place;
+        if !self.log_takes(place.key.len() + cell_bytes(incoming.cell)) {
+            return Some((Message::Refused { why: Refusal::Overloaded }, Receipt::FULFILLED));
+        }
         let held = self.store.known_of(key_at(place, incoming.token), place.kind, place.element);
         match self.store.put(incoming, held, false) {
             Some(answer) => Some(answer),
@@ -108,6 +112,18 @@ impl Cluster {
                 None
             }
         }
+    }
+
+    /// A link waits only briefly for a log that is behind, because it carries reads too. So the log takes only so much more (rule O1).
+    /// Large values have their turns instead.
+    #[inline]
+    fn log_takes(&self, bytes: usize) -> bool {
+        let taken = &self.requests.late_log_bytes;
+        if !self.engine.is_log_behind() {
+            taken.set(0);
+            return true;
+        }
+        bytes > LARGE_VALUE_BYTES || taken.replace(taken.get() + pace::cost(bytes, 1)) <= self.admit.account.cap(Stage::Peer) / 4
     }
 
     /// Holds an answer to this core's own coordinator until its receipt is fulfilled.

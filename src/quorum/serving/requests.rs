@@ -356,6 +356,8 @@ pub struct Requests {
     /// The writes without an answer.
     pub(crate) writes: Cell<usize>,
     pub(crate) running: Cell<usize>,
+    /// What this core's replica was asked to store since its log fell behind.
+    pub(crate) late_log_bytes: Cell<usize>,
     /// Puts that were answered and wait for the last replicas, the oldest first.
     pub(crate) lingering: RefCell<VecDeque<RequestId>>,
     pub(crate) clocks: RefCell<Clocks<Asker>>,
@@ -422,6 +424,7 @@ impl Requests {
             writing: RefCell::default(),
             writes: Cell::new(0),
             running: Cell::new(0),
+            late_log_bytes: Cell::new(0),
             lingering: RefCell::default(),
             clocks: RefCell::new(Clocks::new(seed)),
             asked: Cell::new(false),

@@ -157,6 +157,8 @@ fn a_node_stops_if_all_but_its_replicas_is_from_before_its_last_start() {
 fn a_manifest_from_before_a_move_is_refused_at_each_start_and_with_other_cores() {
     let mut run = Run::without_faults(1, None, 4, 1);
     run.found_with(3, VNODES);
+    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
+    run.carry_gossip();
     (0..4).for_each(|node| run.start(node));
     assert!(run.await_ready());
     let (world, machine, first) = (run.world.clone(), run.nodes[3].machine, address(run.nodes[0].machine));
