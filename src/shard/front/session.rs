@@ -94,8 +94,9 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
         if let Some(verdict) = judge(&shard, &said, Caller { from, turn, is_refused, why_no_node: socket.why_no_node() }) {
             break verdict;
         }
-        match within(&io, until, io.receive(&socket)).await {
-            Some(Ok(chunks)) if !chunks.is_empty() => chunks.iter().for_each(|chunk| said.extend_from_slice(chunk)),
+        // Requests may follow the hello at once, and no account pays for them yet.
+        match within(&io, until, io.receive_chunk(&socket)).await {
+            Some(Ok(Some(chunk))) => said.extend_from_slice(&chunk),
             _ => return io.close(&socket),
         }
     };

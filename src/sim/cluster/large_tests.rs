@@ -131,16 +131,21 @@ fn a_multi_get_of_too_many_large_values_is_refused_before_it_has_read_them_all()
     Ok(())
 }
 
-/// Overwrites do not fill a memtable, so no flush holds them up.
 #[test]
 #[ignore = "full tier"]
 fn a_replica_with_a_slow_disk_queues_little_for_its_log() -> Result<(), String> {
+    overwrite_beside_a_slow_disk(Duration::ZERO).and(overwrite_beside_a_slow_disk(Duration::from_millis(60)))
+}
+
+/// Overwrites do not fill a memtable, so no flush holds them up. With a pause, the link's wait for the pace does not either.
+fn overwrite_beside_a_slow_disk(pause: Duration) -> Result<(), String> {
     let mut run = started();
     let (first, slow, heap) = (address(run.nodes[0].machine), run.nodes[2].machine, HeapLedger::open());
     run.world.faults(slow, |faults| faults.sync_us = 500_000);
     run.converse("writing", move |io| async move {
-        let (mut quiet, value, write) = (Quiet::open(io, first).await?, &vec![7; 256 << 10][..], WriteOptions::default());
+        let (mut quiet, value, write) = (Quiet::open(io.clone(), first).await?, &vec![7; 256 << 10][..], WriteOptions::default());
         for _ in 0..200 {
+            io.sleep(pause).await;
             quiet
                 .insist(FIRST_NAMESPACE, || Command::Put(Put { key: b"key", value, ttl_ms: 0, condition: Condition::Always, write }))
                 .await?;
