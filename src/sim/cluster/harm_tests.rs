@@ -173,13 +173,15 @@ fn a_manifest_from_before_a_move_is_refused_at_each_start_and_with_other_cores()
     };
     run.converse("writing", fill).unwrap();
     world.remember_disk(machine);
+    let manifest = world.tree(machine).into_keys().find(|path| path.starts_with("/data0/g1-s0/MANIFEST")).unwrap();
     run.look_at_operator();
     run.start_operator();
     run.order_join(3);
     run.await_moves().unwrap();
     run.fall(3, false);
-    let manifest = world.tree(machine).into_keys().find(|path| path.starts_with("/data0/g1-s0/MANIFEST")).unwrap();
-    world.put_back(machine, Path::new(&manifest)).unwrap();
+    for path in [&manifest, "/data0/g1-s0/CURRENT", "/data0/tables"] {
+        world.put_back(machine, Path::new(path)).unwrap();
+    }
     run.note_harm(3, manifest, Harm::SetBack);
     for cores in [2, 1, 1] {
         run.outcome.timeline.clear();
