@@ -618,8 +618,12 @@ impl Inner {
     /// Waits while the node holds its logs. Returns false if this log has stopped meanwhile.
     async fn await_release(&self) -> bool {
         let runs = || self.state.borrow().stopped.is_none();
-        while self.io.are_logs_held() && runs() && !self.state.borrow().closing && !self.io.is_shutting_down() {
-            self.io.sleep(GROUP_RETRY).await;
+        while self.io.are_logs_held() && runs() {
+            if self.io.has_hold_ended() || self.io.is_shutting_down() {
+                self.stop("the node stops, and its file STANDING is still not written".to_owned());
+            } else {
+                self.io.sleep(GROUP_RETRY).await;
+            }
         }
         runs()
     }

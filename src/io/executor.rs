@@ -156,6 +156,7 @@ pub(super) struct Inner {
     /// Whether the last round has run a task or taken a completion.
     has_worked: Cell<bool>,
     pub(super) large: Large,
+    pub(super) hold_ends: Cell<Option<Mono>>,
     pub(super) are_logs_held: RefCell<Option<std::sync::Arc<std::sync::atomic::AtomicBool>>>,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,
@@ -506,6 +507,7 @@ impl Executor {
             asleep: Cell::new(false),
             has_worked: Cell::new(false),
             large: Large::default(),
+            hold_ends: Cell::default(),
             are_logs_held: RefCell::default(),
             syncing: Cell::new(0),
             completions: RefCell::default(),

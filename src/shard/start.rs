@@ -868,6 +868,7 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
 async fn drain(shard: &Rc<Shard>, plan: &Plan, replicas: Option<Task<()>>) {
     let io = &shard.common.io;
     let step = Duration::from_millis(1);
+    io.end_hold_at(io.now().plus(DRAIN_MAX));
     if let Some(peers) = shard.peers() {
         peers.opened.raise();
         shard.redis.say_bye();
