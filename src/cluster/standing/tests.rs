@@ -172,7 +172,8 @@ fn the_record_stays_within_its_bound_and_a_witness_of_a_dropped_life_proves_noth
         let lives = Vec::from_iter((0..FOLDERS_MAX as u64).map(|folder| Life { node, folder, moment: Moment { position: 1, name: 1 } }));
         one.standing.hear(&lives, |_| true);
     }
-    let logs = (0..CORES_MAX as u16).map(Log::Core).chain((0..VNODES_DEFAULT as u16).map(Log::Replica));
+    let logs =
+        (0..CORES_MAX as u16).flat_map(|core| [Log::Core(core), Log::Manifest(core)]).chain((0..VNODES_DEFAULT as u16).map(Log::Replica));
     logs.for_each(|log| one.standing.note_log(log, 1));
     one.store();
     assert_eq!(one.disk.as_ref().unwrap().len(), RECORD_BYTES_MAX);
