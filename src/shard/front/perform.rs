@@ -561,7 +561,7 @@ impl Task<'_> {
                 Origin::Connection(conn) => conn.try_cover(bytes).is_some(),
                 _ => bytes <= self.ticket.room(),
             };
-            if bytes <= room_bytes + 2 * LARGE_VALUE_BYTES || has_room() {
+            if bytes.saturating_sub(room_bytes) <= 2 * LARGE_VALUE_BYTES || has_room() {
                 break (page, now_ms);
             }
             room_bytes = bytes;
