@@ -32,6 +32,8 @@ const SPARE_MEMTABLES: usize = 4;
 pub(super) struct DiskWatch {
     doubtful_until: Cell<Mono>,
     has_little_space: Cell<bool>,
+    /// Since when the node is known to hold its logs.
+    held_since: std::cell::Cell<Option<ringkv_base::time::Mono>>,
     /// Any engine of the node had found the disk full at the last tick.
     is_node_full: Cell<bool>,
     /// The state at the last tick.
@@ -65,7 +67,7 @@ impl Replica {
 
     /// The state of this replica's disk.
     pub(crate) fn disk(&self) -> Disk {
-        let wait = self.io.disk_wait();
+        let wait = self.disk_wait();
         if wait >= STUCK {
             Disk::Stuck
         } else if wait >= SLOW {
@@ -95,7 +97,7 @@ impl Replica {
         if self.is_disk_full() && self.backlog.file_bytes() > 0 {
             self.give_up_backlog();
         }
-        if self.io.disk_wait() >= HUNG || self.is_disk_full() {
+        if self.disk_wait() >= HUNG || self.is_disk_full() {
             self.watch.doubtful_until.update(|until| until.max(now.plus(DOUBTFUL)));
         }
         let disk = self.disk();
@@ -106,9 +108,16 @@ impl Replica {
         self.engine().set_replicas_full(self.is_serving.get() && is_full);
     }
 
+    /// How long a write has waited. A log that the node holds begins none, and waits all the same.
+    fn disk_wait(&self) -> Duration {
+        let now = self.io.now();
+        self.watch.held_since.update(|since| self.io.are_logs_held().then(|| since.unwrap_or(now)));
+        self.io.disk_wait().max(self.watch.held_since.get().map_or(Duration::ZERO, |since| now.since(since)))
+    }
+
     /// At the leader: what is wrong with its disk, if the followers for which `is_there` holds would do better without it.
     pub(super) fn disk_reason_to_resign(&self, is_there: impl Fn(NodeId) -> bool) -> Option<&'static str> {
-        let wait = self.io.disk_wait();
+        let wait = self.disk_wait();
         let troubles = [(wait >= HUNG, "hangs"), (self.is_disk_full(), "is full"), (self.watch.has_little_space.get(), "is nearly full")];
         let (_, trouble) = troubles.into_iter().find(|(holds, _)| *holds)?;
         let worst = if wait >= URGENT { Disk::Doubtful } else { Disk::Well };
