@@ -33,7 +33,7 @@ pub(super) struct DiskWatch {
     doubtful_until: Cell<Mono>,
     has_little_space: Cell<bool>,
     /// Since when the node is known to hold its logs.
-    held_since: std::cell::Cell<Option<ringkv_base::time::Mono>>,
+    held_since: Cell<Option<ringkv_base::time::Mono>>,
     /// Any engine of the node had found the disk full at the last tick.
     is_node_full: Cell<bool>,
     /// The state at the last tick.
@@ -46,7 +46,14 @@ impl DiskWatch {
     pub(super) fn new(now: Mono, last_life: Ended) -> DiskWatch {
         let doubtful_until = if last_life == Ended::Sick { now.plus(DOUBTFUL_AFTER_RESIGNING) } else { now };
         let (has_little_space, last, has_given_up) = Default::default();
-        DiskWatch { doubtful_until: Cell::new(doubtful_until), has_little_space, is_node_full: Cell::new(false), last, has_given_up }
+        DiskWatch {
+            doubtful_until: Cell::new(doubtful_until),
+            has_little_space,
+            is_node_full: Cell::new(false),
+            last,
+            has_given_up,
+            held_since: Cell::new(None),
+        }
     }
 }
 
