@@ -456,6 +456,8 @@ fn a_node_starts_on_bad_sectors(run: &mut Run) {
 }
 
 fn all_disks_fill(run: &mut Run) {
+    // The room that is left on each disk is drawn. The bug shows only with draws by which most disks refuse data.
+    run.prng.next_u64();
     suffer(run, Hardship { full: (0..6).collect(), ..Hardship::default() });
 }
 
